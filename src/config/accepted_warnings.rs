@@ -19,9 +19,13 @@ enum Choice {
     FileAccess,
     /// Seen by a refresh, so no plan changes it.
     Bucket,
+    /// Refuses the plan of an adoption until it is accepted.
+    Adoption,
 }
 
-const CHOICES: [(&str, Choice); 11] = [
+const CHOICES: [(&str, Choice); 13] = [
+    ("adoption-opens-ports", Choice::Adoption),
+    ("certificate-names-dropped", Choice::Adoption),
     ("even-servers", Choice::Layout),
     ("key-shared", Choice::FileAccess),
     ("layout-critical-network", Choice::Layout),
@@ -43,7 +47,7 @@ impl Choice {
     /// The values with which a resource makes this choice.
     fn values(self, resource: &Value) -> Vec<&Value> {
         match self {
-            Self::FileAccess | Self::Bucket => Vec::new(),
+            Self::FileAccess | Self::Bucket | Self::Adoption => Vec::new(),
             Self::Version => vec![resource.get(MEMBER.version())],
             Self::Tls => vec![resource.get(CLUSTER.tls().enabled())],
             Self::Layout => {

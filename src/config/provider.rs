@@ -28,7 +28,8 @@ attributes! {
         /// The codes of warnings that a plan shows only if it changes their cause: `layout-critical-network`,
         /// `layout-even-voters`, `layout-few-relays`, `even-servers`, `network-names-similar`, `key-shared`,
         /// `snapshot-not-copied`, `old-copies-not-deleted`,
-        /// `version-vulnerable`, `version-newer-than-known` and `without-tls`. `etcd_cluster_status` is not affected.
+        /// `version-vulnerable`, `version-newer-than-known` and `without-tls`. An adoption that is refused with `adoption-opens-ports` or
+        /// `certificate-names-dropped` goes ahead if its code is here. `etcd_cluster_status` is not affected.
         accepted_warnings: BTreeSet<String> [check(super::accepted_warnings::check)],
         /// The private keys of your own CAs, by cluster name. The CA certificates go into `tls` of the `etcd_cluster`:
         /// see [TLS](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/tls.md#your-own-cas).

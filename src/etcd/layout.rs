@@ -146,6 +146,25 @@ pub fn data_dir_apart_from_other_installs(cluster: &str) -> String {
     format!("/var/lib/etcd-members/{cluster}")
 }
 
+/// The default data directory of a cluster whose servers have data or a disk there.
+#[must_use]
+pub fn data_dir_in_package_dir(cluster: &str) -> String {
+    format!("{OS_PACKAGE_DATA_DIR}/{cluster}")
+}
+
+/// The other default data directory, if `data_dir` is one of the two.
+#[must_use]
+pub fn other_default_data_dir(cluster: &str, data_dir: &str) -> Option<String> {
+    let [apart, inside] = [data_dir_apart_from_other_installs(cluster), data_dir_in_package_dir(cluster)];
+    [(&apart, &inside), (&inside, &apart)].into_iter().find(|(one, _)| *one == data_dir).map(|(_, other)| other.clone())
+}
+
+/// Chooses a cluster's default data directory from the directories that its servers have, or are prepared for.
+pub fn choose_default_data_dir<'a>(cluster: &str, mut of_servers: impl Iterator<Item = &'a str>) -> String {
+    let inside = data_dir_in_package_dir(cluster);
+    if of_servers.any(|dir| dir == inside) { inside } else { data_dir_apart_from_other_installs(cluster) }
+}
+
 /// Parses a data directory that the user chose.
 ///
 /// # Errors
@@ -172,13 +191,13 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The layout of a cluster's member; `data_dir` is `/var/lib/etcd/<cluster>` unless the user chose another.
+    /// The layout of a cluster's member; without `data_dir`, with that of a new cluster.
     ///
     /// # Errors
     /// [`PathError`] if the path is not usable as a data directory.
     pub fn new(cluster: &ClusterName, data_dir: Option<&str>) -> Result<Self, PathError> {
         let data_dir = match data_dir {
-            None => ServerPath(format!("/var/lib/etcd/{cluster}")),
+            None => ServerPath(data_dir_apart_from_other_installs(cluster.as_str())),
             Some(text) => parse_data_dir(text)?,
         };
         Ok(Self {

@@ -4,7 +4,7 @@
 //! It names everything that a server can have, since a state may not know what this one has. A test compares it with
 //! the provider's own cleanup.
 
-use super::layout::Layout;
+use super::layout::{Layout, other_default_data_dir};
 use super::{reconnect, restore, textfile_metrics};
 use crate::host::hosts_file::{self, restore_watcher};
 use crate::host::manual_commands;
@@ -57,10 +57,12 @@ fn cleanup_steps(layout: &Layout) -> Vec<String> {
     ];
     // The member there may have another data directory than the state knows. The data stays within it, since it may be
     // a disk of its own.
-    let locate_data = format!(
-        "d=$(grep -s ^data-dir: {} | cut -d '\"' -f 2); d=${{d:-{}}}/member",
+    let data_dir = layout.data_dir().as_str();
+    let usual_dirs = [data_dir.to_owned()].into_iter().chain(other_default_data_dir(cluster.as_str(), data_dir));
+    let move_data = format!(
+        "d=$(grep -s ^data-dir: {} | cut -d '\"' -f 2); for d in ${{d:-{}}}; do [ ! -e $d/member ] || mv -T $d/member $d/member.removed-$(date -u +%Y%m%dT%H%M%SZ); done",
         layout.config_file(),
-        layout.data_dir()
+        Vec::from_iter(usual_dirs).join(" ")
     );
     // Without its files, the server would take its own mark in the snapshot directory for another server's.
     let etc = layout.etc_dir();
@@ -73,7 +75,7 @@ fn cleanup_steps(layout: &Layout) -> Vec<String> {
     ]);
     vec![
         // One line, so that an incomplete paste never moves the data of a running member.
-        format!("{stop_member}; {locate_data}; mv -T $d $d.removed-$(date -u +%Y%m%dT%H%M%SZ)"),
+        format!("{stop_member}; {move_data}"),
         manual_commands::stop_and_delete_units(&unit_names_for_cluster(&AUXILIARY_UNIT_PATTERNS, cluster.as_str())),
         release_snapshots,
         format!("rm -rf --one-file-system {}", files.join(" ")),
@@ -115,7 +117,14 @@ mod tests {
         let command = cleanup_command(&Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap());
         let words = removal.split(|character: char| character.is_whitespace() || "\";=()".contains(character));
         // Locks in /run, data and snapshots stay. Everything in the cluster's directory is removed with it.
-        let stays = ["/run/", "/var/lib/etcd/", "/var/lib/etcd-snapshots/", "/etc/etcd/main/", "etcd-link-*"];
+        let stays = [
+            "/run/",
+            "/var/lib/etcd/",
+            "/var/lib/etcd-members/",
+            "/var/lib/etcd-snapshots/",
+            "/etc/etcd/main/",
+            "etcd-link-*",
+        ];
         let own = words.filter(|word| (word.starts_with('/') || word.starts_with("etcd-")) && word.contains("main"));
         let own: Vec<&str> = own.filter(|word| !stays.iter().any(|start| word.starts_with(start))).collect();
         let missing: Vec<_> = own.iter().filter(|word| !command.contains(**word)).collect();

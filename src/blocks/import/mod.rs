@@ -22,6 +22,7 @@ use crate::config::schema::member::SCHEDULED;
 use crate::config::ssh_settings::PresentedHostKeys;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::topology::{AdvertisedClientUrlKind, raft_timing};
+use crate::etcd::layout::choose_default_data_dir;
 use crate::etcd::snapshot::series::Series;
 use crate::etcd::{binary_version, certificates, yaml};
 use crate::fleet::members::removal_outcome::object_id_for_import;
@@ -62,6 +63,15 @@ impl ImportedCluster {
         let is_default =
             kind == AdvertisedClientUrlKind::Names && cluster_attributes.get(CLUSTER.adopted_from()).is_null();
         cluster_attributes.set(CLUSTER.advertise_to_clients(), (!is_default).then(|| kind.as_str()));
+        let data_dir = |member: &ImportedMember| {
+            let configured =
+                || Some(parse_options(member.config_file_contents.as_ref()?).get("data-dir")?.as_str()?.to_owned());
+            member.data_dir_if_adopted.clone().or_else(configured)
+        };
+        let data_dirs = Vec::from_iter(members.values().filter_map(data_dir));
+        let name = cluster_attributes.known(CLUSTER.name()).unwrap_or_default();
+        let default_data_dir = choose_default_data_dir(name, data_dirs.iter().map(String::as_str));
+        cluster_attributes.set(CLUSTER.default_data_dir(), default_data_dir);
         Self { cluster_attributes, members, has_unsupported_client_urls: inferred_kind.is_none() }
     }
 }

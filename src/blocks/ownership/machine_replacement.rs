@@ -16,13 +16,15 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use warnings::MachineReplacementDiagnostic;
 
-/// Warns of a plan that may replace too many machines of a bootstrapped cluster, or refuses it. `down_members` queries
+/// Warns of a plan that may replace too many machines of a bootstrapped cluster, or refuses it while the old machines
+/// still work. A new `instance_id` that is known belongs to a machine that exists. `down_members` queries
 /// the members, and is awaited only if a machine may be replaced: Terraform plans a cluster before it refreshes the
 /// members.
 pub async fn check_replacements_keep_quorum(
     session: &ClusterSession,
     prior: &Value,
     planned: &Value,
+    recovers: bool,
     down_members: impl Future<Output = Vec<DownMember>>,
 ) -> Diagnostics {
     let after = planned.get(CLUSTER.servers());
@@ -39,7 +41,6 @@ pub async fn check_replacements_keep_quorum(
         })
         .collect();
     let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
-    let is_protected = planned.known(CLUSTER.deletion_protection()) == Some(true);
     let mut unavailable_servers = session.cluster_observations.unavailable_servers();
     let may_replace = machines.values().any(|plan| matches!(plan, MachinePlan::Replaced | MachinePlan::MayBeReplaced));
     // The plan within an apply has no refresh, and comes after the machines were replaced.
@@ -52,8 +53,21 @@ pub async fn check_replacements_keep_quorum(
             .collect();
     }
 
+    let protection = planned.get(CLUSTER.deletion_protection());
+    // The machines of a lost cluster may be gone, and its restore must get through.
+    let may_be_gone = |name: &String| {
+        protection.is_null()
+            && unavailable_servers.as_ref().is_some_and(|unavailable| unavailable.unreachable.contains(name))
+    };
+    let is_still_to_replace = |name: &String| {
+        let has_new_machine = !after.entry(name).get(SERVER.instance_id()).is_unknown()
+            && unavailable_servers.as_ref().is_none_or(|unavailable| unavailable.contains(name));
+        machines[name] == MachinePlan::Replaced && !has_new_machine && !may_be_gone(name)
+    };
+    let is_protected = matches!(protection, Value::Null | Value::Bool(true));
+    let can_prevent_loss = is_protected && !recovers && machines.keys().any(is_still_to_replace);
     let finding = find_quorum_risk(&machines, &unavailable_servers.unwrap_or_default()).map(|risk| {
-        if risk.quorum_loss_is_certain && is_protected {
+        if risk.quorum_loss_is_certain && can_prevent_loss {
             MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk }
         } else {
             MachineReplacementDiagnostic::MayLoseQuorum { cluster, risk }
@@ -133,6 +147,44 @@ pub fn record_unavailable_servers<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fleet::servers::connections::Connections;
+
+    /// The code for a plan that gives all three servers this `instance_id`.
+    async fn code(id: Value, protection: Value, recovers: bool, refresh: Option<&[&str]>) -> Option<&'static str> {
+        let cluster = |id: Value| {
+            let server = Value::object([("instance_id", id), ("machine_revision", "1".into())]);
+            let servers = Value::object(["a1", "b1", "c1"].map(|name| (name, server.clone())));
+            Value::object([("servers", servers), ("deletion_protection", protection.clone())])
+        };
+        let session = Connections::default().cluster_session("token");
+        if let Some(unreachable) = refresh {
+            let unreachable = unreachable.iter().map(ToString::to_string).collect();
+            session
+                .cluster_observations
+                .record_unavailable_servers(UnavailableServers { unreachable, ..Default::default() });
+        }
+        let (prior, planned) = (cluster("old".into()), cluster(id));
+        let reported = check_replacements_keep_quorum(&session, &prior, &planned, recovers, async { Vec::new() }).await;
+        reported.iter().find_map(|one| one.code)
+    }
+
+    #[tokio::test]
+    async fn a_certain_loss_is_refused_unless_the_user_or_an_emergency_says_otherwise() {
+        let (refused, warned) = (Some("machines-protected"), Some("machines-may-be-replaced"));
+        for protection in [Value::Null, true.into()] {
+            let code = |id, recovers, refresh| code(id, protection.clone(), recovers, refresh);
+            assert_eq!(code(Value::Unknown, false, Some(&[])).await, refused);
+            assert_eq!(code(Value::Unknown, false, None).await, refused, "without a refresh");
+            assert_eq!(code("new".into(), false, Some(&[])).await, refused, "the old machines still work");
+            assert_eq!(code(Value::Unknown, true, Some(&[])).await, warned, "a recovery");
+            assert_eq!(code("new".into(), false, None).await, warned, "the plan within an apply");
+            assert_eq!(code("new".into(), false, Some(&["a1", "b1", "c1"])).await, warned, "already replaced");
+            assert_eq!(code("old".into(), false, Some(&[])).await, None);
+        }
+        assert_eq!(code(Value::Unknown, Value::Null, false, Some(&["a1", "b1", "c1"])).await, warned, "a lost cluster");
+        assert_eq!(code(Value::Unknown, Value::Null, false, Some(&["a1", "b1"])).await, refused, "its last copy");
+        assert_eq!(code(Value::Unknown, false.into(), false, Some(&[])).await, warned);
+    }
 
     #[test]
     fn adding_or_removing_an_instance_id_replaces_no_machine() {

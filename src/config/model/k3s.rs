@@ -85,6 +85,7 @@ impl K3sClusterModel {
         ClusterModel {
             founded_empty_at: None,
             snapshot_series: None,
+            default_data_dir: None,
             leader_networks: None,
             close_silent_connections: self.close_silent_connections,
             measured: None,

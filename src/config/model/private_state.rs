@@ -284,6 +284,10 @@ pub struct ClusterPrivateState {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "adopted")]
     pub servers_done_with_adoption: BTreeSet<String>,
+    /// The names in the old certificates of an imported cluster that new ones get only from `tls.extra_names`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(rename = "old_names")]
+    pub names_in_old_certificates: BTreeSet<String>,
     /// The values that `tls.ca_rotation` has had. None of them rotates again.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "rotations")]

@@ -57,7 +57,8 @@ attributes! {
         /// change restarts no member. Default: true.
         pub close_silent_connections: Option<bool>,
         /// Whether a plan that destroys the cluster is refused. Set it to false and apply before `terraform destroy`.
-        /// Default: false.
+        /// A plan that certainly loses the quorum by replacing machines is refused unless this is false, also if it is
+        /// not set.
         deletion_protection: bool,
         /// The checks that run on new servers before anything is changed. Each check can be disabled.
         pub preflight: Option<PreflightModel> [nested(preflight_attributes())],
@@ -77,6 +78,9 @@ attributes! {
         /// Eight hexadecimal digits in the name of each snapshot, which tell this cluster from others of the same name.
         /// A bootstrap or a restore draws new ones. A recovery, a rollback and a CA rotation keep them.
         pub snapshot_series: Option<String> [computed],
+        /// The members' default `data_dir`, which the create chooses: `/var/lib/etcd-members/<name>`, or
+        /// `/var/lib/etcd/<name>` if a server has data, a disk or a link for that place.
+        pub default_data_dir: Option<String> [computed],
         /// The name of the cluster.
         id: String [computed, use_state_for_unknown],
         /// The URLs of each server's member and the peer addresses that the server uses, by server name.
@@ -203,7 +207,7 @@ attributes! {
     #[derive(Clone, Debug, Default, Deserialize)]
     pub struct PreflightModel as PREFLIGHT {
         /// The data directory that the preflight checks. Set it if the members have a custom `data_dir`. Default:
-        /// `/var/lib/etcd/<cluster>`.
+        /// `default_data_dir`.
         pub data_dir: Option<String> [check(check_preflight_data_dir)],
     } + {
         /// By the names of the checks.

@@ -41,9 +41,9 @@ attributes! {
         /// The source of the etcd binaries. Default: the official release of `version`, which the server downloads
         /// itself. The provider contains the checksums of known releases.
         pub binary: Option<BinarySourceModel>,
-        /// The data directory of the member. Default: `/var/lib/etcd/<cluster>`. On a server whose member was adopted,
-        /// the default is usually `/var/lib/etcd-members/<cluster>`, outside the old installation. Can't be changed
-        /// while the member runs. Removing it keeps the last value.
+        /// The data directory of the member. Default: the cluster's `default_data_dir`. On a server whose member was
+        /// adopted, the default is where the adoption put the data. Can't be changed while the member runs. Removing it
+        /// keeps the last value.
         pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_file_contents)],
         /// Additional etcd options by flag name, without leading dashes, such as `{ "quota-backend-bytes" =
         /// "8589934592" }`. An option that is null is not set.
@@ -301,6 +301,7 @@ fn cluster_argument_attributes() -> Vec<Attribute> {
             .described_input_schema("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
             .nested(cas.into())
             .check(cluster::check_has_both_cas),
+        CLUSTER.default_data_dir().described_input_schema("The default data directory. Default: `/var/lib/etcd/<name>`."),
         cluster::revoked_certificates_attribute(),
     ].into_iter().chain(cluster::leader_choice_attributes()).chain(cluster::snapshot_writer_attributes()))
 }

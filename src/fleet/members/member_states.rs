@@ -217,7 +217,7 @@ impl MemberStates {
             .filter(|member| member.state.start_failed_on_corrupt_files())
             .chain(&self.down_members);
         let dir = damaged_first.find_map(|member| member.data_dir.clone());
-        let dir = dir.unwrap_or_else(|| format!("/var/lib/etcd/{cluster}"));
+        let dir = dir.unwrap_or_else(|| crate::etcd::layout::data_dir_apart_from_other_installs(cluster));
         Remedy::choose_to_regain_quorum(cluster, &dir, &voters)
     }
 

@@ -35,10 +35,10 @@ put_data_aside() {
   else
     return 0
   fi
-  usual=/var/lib/etcd/$1.removed-$4
+  case ${2%/*} in /var/lib/etcd) usual=/var/lib/etcd/$1.removed-$4 ;; *) usual=/var/lib/etcd-members/$1.removed-$4 ;; esac
   if [ "$kept" != "$usual" ] && [ ! -e "$usual" ]; then
-    (umask 022; mkdir -p /var/lib/etcd)
-    if [ -z "$(others_write /var/lib/etcd)" ]; then ln -sT "$kept" "$usual"; fi
+    (umask 022; mkdir -p "${usual%/*}")
+    if [ -z "$(others_write "${usual%/*}")" ]; then ln -sT "$kept" "$usual"; fi
   fi
   sync_names "$kept/." "$usual"
   tell kept "$kept"

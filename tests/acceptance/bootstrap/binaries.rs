@@ -110,7 +110,7 @@ fn etcd_is_installed_from_a_fetched_archive_and_an_uploaded_directory() -> Resul
         &[&sum, &other, "203.0.113.11"],
     )?;
     let there = lab
-        .exec("a1", "ls /usr/local/lib/etcd /etc/systemd/system/etcd-main.service /var/lib/etcd; id etcd-main")?
+        .exec("a1", "ls /usr/local/lib/etcd /etc/systemd/system/etcd-main.service /var/lib/etcd-members; id etcd-main")?
         .stdout;
     ensure!(there.is_empty(), "in spite of the wrong sum there is {there}");
 
@@ -153,7 +153,7 @@ fn a_known_version_must_match_its_official_checksum() -> Result<()> {
         "binary",
         &[&server.sha256()?, KNOWN_ARCHIVE_SHA256, "nothing was unpacked"],
     )?;
-    let there = lab.exec("a1", "ls /usr/local/lib/etcd /var/lib/etcd")?.stdout;
+    let there = lab.exec("a1", "ls /usr/local/lib/etcd /var/lib/etcd-members")?.stdout;
     ensure!(there.is_empty(), "in spite of the wrong sum there is {there}");
 
     terraform.write_file("main.tf", &base("3.6.99")?.render())?;

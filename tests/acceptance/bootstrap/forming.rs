@@ -56,11 +56,11 @@ fn check_bootstrap_and_destroy(
         // The data, and nothing else, is kept aside, for root alone.
         let kept = lab.exec(
             host,
-            "stat -c '%a %U' /var/lib/etcd/main.removed-*/. && ls /var/lib/etcd/main.removed-*/member/wal/*.wal",
+            "stat -c '%a %U' /var/lib/etcd-members/main.removed-*/. && ls /var/lib/etcd-members/main.removed-*/member/wal/*.wal",
         )?;
         ensure!(kept.clone().ok()?.starts_with("700 root"), "kept on {host}: {}", kept.stdout);
     }
-    before.assert_unchanged_except(lab, |line| line.contains(" /var/lib/etcd"))
+    before.assert_unchanged_except(lab, |line| line.contains(" /var/lib/etcd-members"))
 }
 
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
@@ -231,7 +231,7 @@ fn an_unfinished_bootstrap_needs_no_recovery() -> Result<()> {
     terraform.converge(&configuration.render())?;
 
     for host in &THREE_HOSTS[1..] {
-        lab.exec(host, "systemctl stop etcd-main && rm -r /var/lib/etcd/main/member")?.ok()?;
+        lab.exec(host, "systemctl stop etcd-main && rm -r /var/lib/etcd-members/main/member")?.ok()?;
     }
     let planned = terraform.run_with_codes("plan", &[])?.flat_text();
     ensure!(planned.contains("accept_data_loss"), "{planned}");

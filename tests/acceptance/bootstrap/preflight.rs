@@ -159,8 +159,8 @@ fn each_problem_of_a_server_is_reported() -> Result<()> {
     lab.exec("b1", "pkill -x nc")?;
     taker.wait()?;
 
-    lab.mount_slow_disk("b1", "/var/lib/etcd", 20)?;
-    let words = ["Server b1: half of the synchronous writes to /var/lib/etcd take 1", "a faster disk"];
+    lab.mount_slow_disk("b1", "/var/lib/etcd-members", 20)?;
+    let words = ["Server b1: half of the synchronous writes to /var/lib/etcd-members take 1", "a faster disk"];
     wrong.assert_refused_without_change("a slow disk", &good, CLUSTER_ADDRESS, "servers", &words)
 }
 
@@ -329,10 +329,14 @@ fn a_refused_bootstrap_stops_its_listeners() -> Result<()> {
     };
 
     // The decision refuses.
-    lab.exec("a2", "mkdir -p /var/lib/etcd/first/member/wal; touch /var/lib/etcd/first/member/wal/0-0.wal")?.ok()?;
+    lab.exec(
+        "a2",
+        "mkdir -p /var/lib/etcd-members/first/member/wal; touch /var/lib/etcd-members/first/member/wal/0-0.wal",
+    )?
+    .ok()?;
     ensure!(terraform.apply_expecting_failure()?.contains("can't be bootstrapped"));
     none()?;
-    lab.exec("a2", "rm -r /var/lib/etcd/first")?.ok()?;
+    lab.exec("a2", "rm -r /var/lib/etcd-members/first")?.ok()?;
 
     // The preflight refuses.
     lab.exec("a2", "nft add table ip closed; nft add chain ip closed in '{ type filter hook input priority 0; }'; nft add rule ip closed in tcp dport 2380 drop")?.ok()?;

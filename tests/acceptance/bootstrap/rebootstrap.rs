@@ -129,7 +129,7 @@ pub(crate) fn recover_moved_aside_data(lab: &Lab, terraform: &Terraform<'_>, bas
     terraform.write_file("main.tf", base)?;
     let output = terraform.apply()?;
     ensure!(output.contains("Code: founded-empty"), "{output}");
-    ensure!(output.contains("/var/lib/etcd/main.removed-"), "{output}");
+    ensure!(output.contains("/var/lib/etcd-members/main.removed-"), "{output}");
     ensure!(run_etcdctl(lab, "a1", "get kept")?.trim().is_empty());
     terraform.destroy()?;
 
@@ -138,9 +138,9 @@ pub(crate) fn recover_moved_aside_data(lab: &Lab, terraform: &Terraform<'_>, bas
     let commands =
         section.split("```shell\n").nth(1).and_then(|rest| rest.split("```").next()).context("no commands")?;
     // The oldest directory is the one from before the empty bootstrap.
-    let aside = lab.exec("a1", "ls -d /var/lib/etcd/main.removed-* | head -n 1")?.ok()?;
+    let aside = lab.exec("a1", "ls -d /var/lib/etcd-members/main.removed-* | head -n 1")?.ok()?;
     let commands = commands
-        .replace("/var/lib/etcd/main.removed-20260101T000000Z", aside.trim())
+        .replace("/var/lib/etcd-members/main.removed-20260101T000000Z", aside.trim())
         .replace(&format!("/usr/local/lib/etcd/{README_ETCD_VERSION}"), &format!("/opt/etcd/{ETCD_VERSION}"));
     let output = lab.exec("a1", &format!("set -eu\n{commands}"))?.ok()?;
     ensure!(output.to_lowercase().contains("revision"), "{output}");

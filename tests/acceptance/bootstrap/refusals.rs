@@ -220,15 +220,15 @@ fn a_taken_port_foreign_data_and_a_down_server_are_refused() -> Result<()> {
     lab.exec("b1", "pkill -x nc")?;
     listener.wait()?;
 
-    lab.write_file("c1", "/var/lib/etcd/main/member/wal/0.wal", b"somebody else's")?;
+    lab.write_file("c1", "/var/lib/etcd-members/main/member/wal/0.wal", b"somebody else's")?;
     wrong.assert_refused_without_change(
         "foreign data",
         &good,
         CLUSTER_ADDRESS,
         "servers",
-        &["c1", "/var/lib/etcd/main"],
+        &["c1", "/var/lib/etcd-members/main"],
     )?;
-    lab.exec("c1", "rm -r /var/lib/etcd")?.ok()?;
+    lab.exec("c1", "rm -r /var/lib/etcd-members")?.ok()?;
 
     // A server that is up when it is observed, and down when the cluster is to be bootstrapped.
     lab.power_off("b1")?;

@@ -29,7 +29,7 @@ fn plan_output_and_exit_code(terraform: &Terraform, arguments: &[&str]) -> Resul
 /// Stops all members and deletes their data, as if their disks were not mounted. The cluster's other files stay.
 fn lose_all_data(lab: &Lab) -> Result<()> {
     for host in THREE_HOSTS {
-        lab.exec(host, "systemctl stop etcd-main; rm -rf /var/lib/etcd/main/member")?.ok()?;
+        lab.exec(host, "systemctl stop etcd-main; rm -rf /var/lib/etcd-members/main/member")?.ok()?;
     }
     Ok(())
 }

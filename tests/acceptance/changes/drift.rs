@@ -107,7 +107,7 @@ fn services_files_and_hosts_are_repaired() -> Result<()> {
     cluster.terraform.assert_empty_plan()?;
     ensure!(cluster.terraform.apply()?.contains("No changes"), "an apply changes something");
     for host in THREE_HOSTS {
-        let script = "find / -xdev -newercm /run/marker -not -path /run -not -path '/var/lib/etcd/main/*' -not -path '/var/log/*' -not -path '/proc/*' -not -path '/sys/*'";
+        let script = "find / -xdev -newercm /run/marker -not -path /run -not -path '/var/lib/etcd-members/main/*' -not -path '/var/log/*' -not -path '/proc/*' -not -path '/sys/*'";
         let written = cluster.run_on(host, script)?;
         ensure!(written.is_empty(), "written on {host}:\n{written}");
     }
@@ -198,7 +198,7 @@ fn a_member_that_was_removed_by_hand_joins_again() -> Result<()> {
     );
     cluster.apply_and_assert_healthy()?;
     ensure!(cluster.terraform.attributes(&member_address("b1"))?["member_id"] != id, "it is the old member");
-    cluster.run_on("b1", "ls -d /var/lib/etcd/main.removed-*/member/wal")?;
+    cluster.run_on("b1", "ls -d /var/lib/etcd-members/main.removed-*/member/wal")?;
     let list = run_etcdctl(&lab, "b1", "member list")?;
     ensure!(list.lines().count() == 3 && !list.contains("true"), "{list}");
     Ok(())

@@ -203,8 +203,7 @@ fn a_new_image_is_rolled_out_one_server_at_a_time() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("instance-image")).only_hosts(&THREE_HOSTS).start()?;
     let without_ids = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?
         .with_ssh("host_key_checking", hcl_string("accept_new"))
-        .with_ssh("known_hosts_file", hcl_string("/dev/null"))
-        .with_cluster("deletion_protection", "true");
+        .with_ssh("known_hosts_file", hcl_string("/dev/null"));
     let mut fixture = bootstrap_on_instances(&lab, &without_ids)?;
     let before = crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)?;
     fixture.terraform.converge(&with_instance_ids(&lab, without_ids).render())?;

@@ -328,7 +328,7 @@ fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
     terraform.apply()?;
     ensure!(voter_names(&lab, "a1")? == ["a1", "a2"], "{:?}", member_list(&lab, "a1")?);
     eventually("nothing of it is left on b1", || Ok(leftovers(&lab, "b1")?.is_empty()))?;
-    lab.exec("b1", "ls -d /var/lib/etcd/main.removed-*")?.ok()?;
+    lab.exec("b1", "ls -d /var/lib/etcd-members/main.removed-*")?.ok()?;
     terraform.assert_empty_plan()?;
     run_etcdctl(&lab, "a1", "endpoint health").map(drop)
 }

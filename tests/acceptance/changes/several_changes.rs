@@ -106,7 +106,7 @@ fn a_member_that_can_not_start_is_repaired_before_another_machine_is_replaced() 
     let first_ids = terraform.run_with_codes("apply", &[])?.expect_success()?;
     ensure!(first_ids.warning_codes.is_empty(), "{first_ids}");
 
-    let damage = "systemctl stop etcd-main; dd if=/dev/urandom of=$(ls /var/lib/etcd/main/member/wal/*.wal) bs=1 seek=300 count=64 conv=notrunc
+    let damage = "systemctl stop etcd-main; dd if=/dev/urandom of=$(ls /var/lib/etcd-members/main/member/wal/*.wal) bs=1 seek=300 count=64 conv=notrunc
         systemctl start --no-block etcd-main";
     run_on(&lab, "c1", damage)?;
     eventually("c1 has failed", || Ok(run_on(&lab, "c1", "journalctl -u etcd-main")?.contains("Failed with result")))?;

@@ -66,7 +66,7 @@ fn a_clone_is_cleaned_up_and_the_original_stays() -> Result<()> {
     ensure!(!output.flat_text().contains("Give each machine the name"), "{output}");
     let with_margin = advised_cleanup(&output.output.stderr)?.replace('\n', "\n│ ");
     run_on(&lab, "a2", &format!("│ {with_margin}"))?;
-    run_on(&lab, "a2", "test ! -e /etc/etcd/main && test -d /var/lib/etcd/main/member.removed-*")?;
+    run_on(&lab, "a2", "test ! -e /etc/etcd/main && test -d /var/lib/etcd-members/main/member.removed-*")?;
     terraform.converge(&both.render())?;
     assert_one_cluster(&lab, &hosts).map(drop)
 }

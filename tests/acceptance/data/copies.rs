@@ -21,9 +21,9 @@ fn systemctl_etcd(lab: &Lab, host: &str, verb: &str) -> Result<()> {
 
 /// Copies the member's data from the host `from` to the host `to`, whose member must be stopped.
 fn copy_member_data(lab: &Lab, from: &str, to: &str) -> Result<()> {
-    let packed = lab.exec(from, "tar -C /var/lib/etcd/main -cz member | base64 -w0")?.ok()?;
+    let packed = lab.exec(from, "tar -C /var/lib/etcd-members/main -cz member | base64 -w0")?.ok()?;
     lab.write_file(to, "/root/copied", packed.as_bytes())?;
-    let unpack = "cd /var/lib/etcd/main && { [ ! -e member ] || mv member /root/own.$$; } && base64 -d /root/copied | tar -xz && chown -R --reference=. member";
+    let unpack = "cd /var/lib/etcd-members/main && { [ ! -e member ] || mv member /root/own.$$; } && base64 -d /root/copied | tar -xz && chown -R --reference=. member";
     lab.exec(to, unpack)?.ok().map(drop)
 }
 
@@ -94,9 +94,9 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
 
     // That advice, followed exactly.
     systemctl_etcd(&lab, "b1", "stop")?;
-    lab.exec("a2", "mv /var/lib/etcd/main/member /root/older")?.ok()?;
+    lab.exec("a2", "mv /var/lib/etcd-members/main/member /root/older")?.ok()?;
     copy_member_data(&lab, "b1", "a2")?;
-    lab.exec("b1", "rm -r /var/lib/etcd/main/member")?.ok()?;
+    lab.exec("b1", "rm -r /var/lib/etcd-members/main/member")?.ok()?;
     systemctl_etcd(&lab, "a2", "start")?;
     eventually("a2 answers", || member_responds(&lab, "a2"))?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
@@ -143,7 +143,7 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
     terraform.apply()?;
 
     systemctl_etcd(&lab, "b1", "stop")?;
-    lab.exec("b1", "cp -a /var/lib/etcd/main/member /root/image")?.ok()?;
+    lab.exec("b1", "cp -a /var/lib/etcd-members/main/member /root/image")?.ok()?;
     systemctl_etcd(&lab, "b1", "start")?;
     eventually("b1 answers", || member_responds(&lab, "b1"))?;
     for value in 0..20 {
@@ -153,7 +153,7 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
         Ok(run_etcdctl(&lab, "b1", "get key --consistency=s --print-value-only")?.trim() == "19")
     })?;
     // Its leader has to know what it had: one that is elected later asks it again.
-    let back = "systemctl stop etcd-main; cd /var/lib/etcd/main && rm -r member && cp -a /root/image member";
+    let back = "systemctl stop etcd-main; cd /var/lib/etcd-members/main && rm -r member && cp -a /root/image member";
     lab.exec("b1", back)?.ok()?;
 
     // Whichever part of the loop is met: its first start, its first ends, and many.
@@ -202,11 +202,11 @@ fn a_member_joins_again_if_its_data_is_unusable() -> Result<()> {
     // The machine comes back from a backup that is older than its member's replacement. etcd ends at once with that
     // data.
     systemctl_etcd(&lab, "b1", "stop")?;
-    lab.exec("b1", "cp -a /var/lib/etcd/main/member /root/backup")?.ok()?;
+    lab.exec("b1", "cp -a /var/lib/etcd-members/main/member /root/backup")?.ok()?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve", REPLACE_B1_OPTION])?;
     ensure!(code == 0, "{text}");
     systemctl_etcd(&lab, "b1", "stop")?;
-    let back = "cd /var/lib/etcd/main && rm -r member && cp -a /root/backup member";
+    let back = "cd /var/lib/etcd-members/main && rm -r member && cp -a /root/backup member";
     lab.exec("b1", back)?.ok()?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
@@ -229,7 +229,7 @@ fn a_member_joins_again_if_its_data_is_unusable() -> Result<()> {
     )?;
     // The advice, followed exactly.
     systemctl_etcd(&lab, "b1", "stop")?;
-    lab.exec("b1", "mv /var/lib/etcd/main/member /root/of-a2")?.ok()?;
+    lab.exec("b1", "mv /var/lib/etcd-members/main/member /root/of-a2")?.ok()?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 0, "the advice did not help: {text}");
     terraform.assert_empty_plan()?;

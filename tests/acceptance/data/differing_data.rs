@@ -12,7 +12,7 @@ use crate::harness::observe::{eventually, member_start_times, move_leader_to, ru
 use crate::lab_prefix;
 
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const DATABASE_FILE: &str = "/var/lib/etcd/main/member/snap/db";
+const DATABASE_FILE: &str = "/var/lib/etcd-members/main/member/snap/db";
 const CORRECT_VALUE: &str = "the-right-value";
 const SNAPSHOT_COUNT_CONFIG: &str = r#"{ "snapshot-count" = "7777" }"#;
 
@@ -118,7 +118,7 @@ fn the_advice_works_if_a_third_member_has_lost_its_data() -> Result<()> {
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
     move_leader_to(&lab, &THREE_HOSTS, "a1")?;
     corrupt_database_value(&lab, "a1")?;
-    run_on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+    run_on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd-members/main/member")?;
     let output = fixture.terraform.run_with_codes("apply", &[])?.expect_refusal("member-data-differs", &[])?;
     follow_advice(&fixture, &output, "a1", "ETCD_TRUSTED_MEMBER=main/b1")?;
     assert_value_is_correct(&lab, &THREE_HOSTS)?;

@@ -13,7 +13,7 @@ use crate::harness::writer::Writer;
 use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const DISK: &str = "/var/lib/etcd";
+const DISK: &str = "/var/lib/etcd-members";
 const NOT_COMPARED: &str = "data-not-compared";
 
 fn lab_with_disks(name: &str) -> Result<Lab> {
@@ -39,7 +39,7 @@ fn grown_cluster<'a>(lab: &'a Lab, hosts: &[&'a str], megabytes: u32) -> Result<
 
 /// Evicts the database from memory. The system calls are `pidfd_open`, and `process_madvise` with `MADV_PAGEOUT`.
 fn page_out(lab: &Lab, host: &str, read_bytes_per_second: u32) -> Result<()> {
-    let script = r#"set -e; db=/var/lib/etcd/main/member/snap/db; pid=$(systemctl show -P MainPID etcd-main)
+    let script = r#"set -e; db=/var/lib/etcd-members/main/member/snap/db; pid=$(systemctl show -P MainPID etcd-main)
         grep -m 1 snap/db /proc/$pid/maps | PID=$pid perl -ne '/^(\w+)-/; $range = pack "QQ", hex $1, 1 << 28;
             syscall(440, syscall(434, $ENV{PID} + 0, 0), $range, 1, 21, 0) > 0 or die $!'
         dd if=$db iflag=nocache count=0 status=none; fincore -bno RES $db"#;
@@ -91,8 +91,7 @@ fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
         for host in HOSTS {
             page_out(&lab, host, 1_000_000)?;
             // A member reads its whole log when it starts.
-            let evict_log =
-                "for f in /var/lib/etcd/main/member/wal/*.wal; do dd if=$f iflag=nocache count=0 status=none; done";
+            let evict_log = "for f in /var/lib/etcd-members/main/member/wal/*.wal; do dd if=$f iflag=nocache count=0 status=none; done";
             run_on(&lab, host, evict_log)?;
         }
         let applied = terraform.run_with_codes("apply", &[])?.expect_success()?;

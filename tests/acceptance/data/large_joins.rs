@@ -88,7 +88,7 @@ fn a_join_names_a_full_disk_before_and_during_its_transfer() -> Result<()> {
     limit_uplink(&lab, "2mbit")?;
     terraform.run_with_codes("apply", &[])?.expect_refusal("member-transfer-unfinished", &[])?;
     leave_free(&lab, 5)?;
-    terraform.run_with_codes("apply", &[])?.expect_refusal("member-disk-too-small", &["/var/lib/etcd/main"])?;
+    terraform.run_with_codes("apply", &[])?.expect_refusal("member-disk-too-small", &["/var/lib/etcd-members/main"])?;
 
     leave_free(&lab, 500)?;
     limit_uplink(&lab, "1gbit")?;

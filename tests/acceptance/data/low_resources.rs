@@ -52,10 +52,9 @@ fn a_plan_reports_that_a_member_receives_the_database() -> Result<()> {
     );
     run_on(&lab, "a1", &slow)?;
     run_on(&lab, "c1", "systemctl start --no-block etcd-main")?;
-    eventually(
-        "the transfer begins",
-        || Ok(!run_on(&lab, "c1", "find /var/lib/etcd -path '*/snap/tmp*'")?.is_empty()),
-    )?;
+    eventually("the transfer begins", || {
+        Ok(!run_on(&lab, "c1", "find /var/lib/etcd-members -path '*/snap/tmp*'")?.is_empty())
+    })?;
     let output = fixture
         .terraform
         .run_with_codes("plan", &[])?
@@ -83,7 +82,7 @@ fn a_defragmentation_without_free_space_is_refused() -> Result<()> {
     run_on(&lab, "a1", "fallocate -l $(($(df -Pk /var/lib | awk 'NR == 2 { print $4 }') - 20000))K /var/lib/filler")?;
     let invoke = ["-invoke=action.etcd_defragment.all"];
     terraform.run_with_codes("apply", &invoke)?.expect_refusal("action-defragment-no-room", &["a1"])?;
-    ensure!(!run_on(&lab, "a1", "ls /var/lib/etcd/main/member/snap")?.contains("db.tmp"));
+    ensure!(!run_on(&lab, "a1", "ls /var/lib/etcd-members/main/member/snap")?.contains("db.tmp"));
     run_on(&lab, "a1", "rm /var/lib/filler")?;
     terraform.run_with_codes("apply", &invoke)?.expect_success().map(drop)
 }
@@ -117,7 +116,7 @@ fn defragmentation_needs_free_space_only_for_the_compacted_database() -> Result<
     terraform.run_with_codes("apply", &["-invoke=action.etcd_compact.all"])?.expect_success()?;
     terraform.run_with_codes("apply", &["-invoke=action.etcd_defragment.all"])?.expect_success()?;
     for host in hosts {
-        let size: u64 = run_on(&lab, host, "stat -c %s /var/lib/etcd/main/member/snap/db")?.trim().parse()?;
+        let size: u64 = run_on(&lab, host, "stat -c %s /var/lib/etcd-members/main/member/snap/db")?.trim().parse()?;
         ensure!(size < 20_000_000, "the database on {host} still has {size} bytes");
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! Mounts in a member's data directory, and a data directory that is a disk of its own.
 
 pub(crate) mod data_volumes;
+mod default_places;
 mod nested_disks;
 
 use anyhow::{Context, Result, ensure};

@@ -85,9 +85,9 @@ fn delete_data_names_the_data_that_was_moved_aside_earlier() -> Result<()> {
     let warned =
         destroy(&deleting)?.expect_warning("earlier-data-stays", &["stays on server a1", "stays on server b1"])?;
     for host in hosts {
-        run_on(&lab, host, "test -f /var/lib/etcd/main.removed-*/member/snap/db")?;
+        run_on(&lab, host, "test -f /var/lib/etcd-members/main.removed-*/member/snap/db")?;
         advised_commands(&warned, "rm -rf").try_for_each(|command| run_on(&lab, host, command).map(drop))?;
-        ensure!(run_on(&lab, host, "ls -A /var/lib/etcd")?.is_empty());
+        ensure!(run_on(&lab, host, "ls -A /var/lib/etcd-members")?.is_empty());
     }
     Ok(())
 }

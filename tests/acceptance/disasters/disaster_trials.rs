@@ -62,7 +62,7 @@ impl<'a> DisasterTrials<'a> {
     fn destroy_and_wipe(&self) -> Result<()> {
         let command = ["destroy", "-auto-approve", "-input=false", "-no-color", "-refresh=false"];
         self.terraform.run(&command)?.ok()?;
-        let wipe = "rm -rf /var/lib/etcd; ls -d /etc/etcd /var/lib/etcd-restore 2>/dev/null || true";
+        let wipe = "rm -rf /var/lib/etcd-members; ls -d /etc/etcd /var/lib/etcd-restore 2>/dev/null || true";
         for host in HOSTS {
             let left = self.lab.exec(host, wipe)?.ok()?;
             ensure!(left.trim().is_empty(), "left on {host}: {left}");
@@ -159,7 +159,7 @@ impl<'a> DisasterTrials<'a> {
             self.lab.exec(host, WIPE_CLUSTER_SCRIPT)?.ok()?;
         }
         self.destroy_and_wipe()?;
-        self.lab.exec("a2", "rm -rf /var/lib/etcd")?.ok()?;
+        self.lab.exec("a2", "rm -rf /var/lib/etcd-members")?.ok()?;
         eprintln!("recovery: killed after {at:.2?}, converged");
         Ok(at.is_some())
     }

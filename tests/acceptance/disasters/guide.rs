@@ -194,7 +194,7 @@ fn the_disaster_recovery_guide_works_as_written() -> Result<()> {
     back.assert_next_text_in(&output)?;
     back.assert_all_blocks_used()?;
     ensure!(reader.assert_healthy_with_key(&new, "kept", "one")? != third, "the old cluster");
-    let aside = lab.exec("a2", "ls -d /var/lib/etcd/main/member*")?.ok()?;
+    let aside = lab.exec("a2", "ls -d /var/lib/etcd-members/main/member*")?.ok()?;
     ensure!(aside.lines().count() > 1, "what was wrong is gone: {aside}");
     Ok(())
 }

@@ -70,7 +70,7 @@ fn a_lost_cluster_with_a_token_of_its_own_is_restored_or_destroyed() -> Result<(
     ensure!(assert_one_cluster(&lab, hosts)? != cluster_id, "the new cluster has the old ID");
 
     // The data alone is gone, and the member stays in the state.
-    run_on(&lab, "a1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+    run_on(&lab, "a1", "systemctl stop etcd-main; rm -r /var/lib/etcd-members/main/member")?;
     terraform.write_file("main.tf", &Configuration::new(&lab, hosts, ETCD_VERSION)?.render())?;
     assert_refused_as_lost(&lab, &terraform)?;
     terraform.run_with_codes("apply", &[REPLACE_CLUSTER_OPTION])?.expect_success()?;

@@ -24,7 +24,7 @@ const DELAYED_COMMIT_CONFIG: &str = "{ \"backend-batch-interval\" = \"600s\", \"
 
 /// A script that removes a cluster's services and files from a server.
 pub(crate) const WIPE_CLUSTER_SCRIPT: &str = "systemctl disable --now etcd-reconnect@main; userdel etcd_reconnect; rm -rf /etc/etcd-reconnect /etc/systemd/system/etcd-reconnect@main.service; \
-    systemctl disable --now etcd-main etcd-hosts@main.path; userdel etcd-main; rm -rf /var/lib/etcd /etc/etcd /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.*; \
+    systemctl disable --now etcd-main etcd-hosts@main.path; userdel etcd-main; rm -rf /var/lib/etcd-members /etc/etcd /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.*; \
      systemctl daemon-reload; sed -i '/^# BEGIN etcd cluster/,/^# END etcd cluster/d' /etc/hosts";
 
 /// The HCL value of `recovery` from `survivor` without the members `lost`, with the required `accept_data_loss`
@@ -55,7 +55,7 @@ fn local_written_keys(lab: &Lab, host: &str) -> Result<BTreeSet<String>> {
 
 /// Whether the test's writes have reached the member's database file. `false` means that they are only in its WAL.
 fn writes_reached_database(lab: &Lab, host: &str) -> Result<bool> {
-    let probe = "grep -qa written/1 /var/lib/etcd/main/member/snap/db";
+    let probe = "grep -qa written/1 /var/lib/etcd-members/main/member/snap/db";
     Ok(lab.exec(host, probe)?.success())
 }
 
@@ -158,7 +158,7 @@ fn check_recovery_from_survivor(
     if harder {
         assert_access_control_works(&lab, &terraform, "b2", etcd)?;
     }
-    let aside = lab.exec("a1", "ls -d /var/lib/etcd/main/member.before-*")?.ok()?;
+    let aside = lab.exec("a1", "ls -d /var/lib/etcd-members/main/member.before-*")?.ok()?;
     ensure!(aside.lines().count() == 1, "its old data is not aside: {aside}");
     for host in HOSTS_AFTER_RECOVERY {
         let state = terraform.attributes(&format!("etcd_member.this[{host:?}]"))?;
@@ -242,7 +242,7 @@ fn check_wal_is_replayed(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
         lab.power_on(host)?;
         lab.exec(host, WIPE_CLUSTER_SCRIPT)?.ok()?;
     }
-    lab.exec("a1", "rm -rf /var/lib/etcd")?.ok().map(drop)
+    lab.exec("a1", "rm -rf /var/lib/etcd-members")?.ok().map(drop)
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn other_survivors_are_stopped_and_join_again() -> Result<()> {
     terraform.apply()?;
     ensure!(assert_one_cluster(&lab, &two)? != old, "it has the old one's ID");
     ensure!(run_etcdctl(&lab, "b2", "get --print-value-only kept")?.trim() == "yes", "lost");
-    let aside = lab.exec("b2", "ls -d /var/lib/etcd/main/member.before-*")?.ok()?;
+    let aside = lab.exec("b2", "ls -d /var/lib/etcd-members/main/member.before-*")?.ok()?;
     ensure!(aside.lines().count() == 1, "{aside}");
     terraform.assert_empty_plan()?;
     recording.compare(&lab, &[RECOVER_OTHERS])

@@ -117,7 +117,7 @@ fn an_interrupted_rollback_has_one_advice() -> Result<()> {
     on_all("umount")?;
     terraform.apply()?;
 
-    let has_copy = |host: &&str| run_on(&lab, host, "test -e /var/lib/etcd/main/restoring").is_ok();
+    let has_copy = |host: &&str| run_on(&lab, host, "test -e /var/lib/etcd-members/main/restoring").is_ok();
     let copies: Vec<&str> = lab.hosts().into_iter().filter(has_copy).collect();
     let denials = ["was not started", "No member was stopped"].map(|text| retry.contains(text));
     ensure!(copies.is_empty() && denials == [false; 2], "copies on {copies:?}, denials {denials:?}");
@@ -138,7 +138,7 @@ fn a_cluster_without_data_takes_a_larger_quota_with_its_rollback() -> Result<()>
     terraform.destroy()?;
     terraform.converge(&base.clone().with_member("config", "{ quota-backend-bytes = 2000000 }").render())?;
     for host in lab.hosts() {
-        run_on(&lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+        run_on(&lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd-members/main/member")?;
     }
     request_rollback(&terraform, &base, "large.db")?;
     terraform.apply()?;

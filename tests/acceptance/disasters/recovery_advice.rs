@@ -18,7 +18,7 @@ use crate::lab_prefix;
 use crate::security::access::ACCESS_CONTROL_HCL;
 
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const MEMBER_DIR: &str = "/var/lib/etcd/main/member";
+const MEMBER_DIR: &str = "/var/lib/etcd-members/main/member";
 
 fn recovery_hcl(survivor: &str) -> String {
     format!(

@@ -82,7 +82,7 @@ fn check_restore_on_other_servers(
     // All of its servers are destroyed; a1 is only switched off, and comes back to life later.
     lab.power_off("a1")?;
     lab.power_off("b1")?;
-    lab.exec("c1", "systemctl disable --now etcd-main; rm -rf /var/lib/etcd /etc/etcd /etc/systemd/system/etcd-main.service; systemctl daemon-reload")?
+    lab.exec("c1", "systemctl disable --now etcd-main; rm -rf /var/lib/etcd-members /etc/etcd /etc/systemd/system/etcd-main.service; systemctl daemon-reload")?
         .ok()?;
 
     let mut second = Terraform::new(&lab, terraform)?;
@@ -100,7 +100,7 @@ fn check_restore_on_other_servers(
         ensure!(written_keys(&lab, host, None)? == before, "{host} does not hold what the snapshot holds");
         let left = lab.exec(
             host,
-            "ls -A /var/lib/etcd/main /var/lib/etcd-restore /etc/etcd/main/restore 2>&1 | grep -v 'cannot access'",
+            "ls -A /var/lib/etcd-members/main /var/lib/etcd-restore /etc/etcd/main/restore 2>&1 | grep -v 'cannot access'",
         )?;
         ensure!(!left.stdout.contains("restoring") && !left.stdout.contains("snapshot.db"), "{}", left.stdout);
     }
@@ -192,7 +192,7 @@ fn a_damaged_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
     let kept = lab.known_hosts_file().with_file_name("kept.db");
     fs::copy(&file, &kept)?;
     terraform.destroy()?;
-    HOSTS.iter().try_for_each(|host| lab.exec(host, "rm -rf /var/lib/etcd")?.ok().map(drop))?;
+    HOSTS.iter().try_for_each(|host| lab.exec(host, "rm -rf /var/lib/etcd-members")?.ok().map(drop))?;
     let whole = fs::read(&kept)?;
     let before = HostFingerprints::take(&lab)?;
     let mut flipped = whole.clone();

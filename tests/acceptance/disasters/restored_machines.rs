@@ -38,7 +38,7 @@ fn back_up_in_turn(lab: &Lab) -> Result<()> {
     back_up(lab, &HOSTS[..2])?;
     run_on(lab, "c1", "for n in $(seq 40); do etcdctl-main put last $n; done; etcdctl-main put last newest")?;
     eventually("c1 has committed it", || {
-        Ok(lab.exec("c1", "grep -q newest /var/lib/etcd/main/member/snap/db")?.success())
+        Ok(lab.exec("c1", "grep -q newest /var/lib/etcd-members/main/member/snap/db")?.success())
     })?;
     back_up(lab, &["c1"])
 }

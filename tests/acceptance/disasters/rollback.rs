@@ -96,7 +96,11 @@ fn a_rollback_keeps_the_clients_on_the_same_servers_and_on_new_ones() -> Result<
     }
     ensure!(after["token"] != before["token"] && after["restored"]["sha256"].is_string());
     for host in HOSTS {
-        run_on(&lab, host, "test -f /var/lib/etcd/main/member.before-*/snap/db && test ! -e /var/lib/etcd-restore")?;
+        run_on(
+            &lab,
+            host,
+            "test -f /var/lib/etcd-members/main/member.before-*/snap/db && test ! -e /var/lib/etcd-restore",
+        )?;
     }
 
     // The same configuration is inert now, and reads no file.
@@ -142,9 +146,9 @@ fn a_rollback_never_runs_by_accident_or_into_a_known_failure() -> Result<()> {
     with(&good.replace("good.db", "bad.db"))?;
     refused("change-snapshot-unusable", &["bad.db"])?;
     with(&good)?;
-    run_on(&lab, "b1", "mount --bind /var/lib/etcd/main/member/wal /var/lib/etcd/main/member/wal")?;
-    refused("recovery-disk-in-data", &["/var/lib/etcd/main/member/wal"])?;
-    run_on(&lab, "b1", "umount -l /var/lib/etcd/main/member/wal")?;
+    run_on(&lab, "b1", "mount --bind /var/lib/etcd-members/main/member/wal /var/lib/etcd-members/main/member/wal")?;
+    refused("recovery-disk-in-data", &["/var/lib/etcd-members/main/member/wal"])?;
+    run_on(&lab, "b1", "umount -l /var/lib/etcd-members/main/member/wal")?;
     let tool = format!("/opt/etcd/{TESTED_ETCD_VERSION}/etcdutl");
     run_on(&lab, "a1", &format!("mount --bind /dev/null {tool}"))?;
     refused("recovery-snapshot-not-restored", &["etcdutl", "No member was stopped"])?;
@@ -196,9 +200,9 @@ fn a_rollback_that_is_killed_at_each_step_converges() -> Result<()> {
     terraform.write_file("main.tf", &of(&HOSTS, &recovery)?)?;
     for moment in [
         "test -e /var/lib/etcd-restore/main",
-        "test -e /var/lib/etcd/main/restoring/member/restored",
+        "test -e /var/lib/etcd-members/main/restoring/member/restored",
         "test -e /etc/etcd/main/rollback",
-        "test -e /var/lib/etcd/main/member/restored",
+        "test -e /var/lib/etcd-members/main/member/restored",
     ] {
         kill_provider_when(&lab, &terraform, "a1", moment)?;
     }
@@ -215,7 +219,7 @@ fn a_rollback_that_is_killed_at_each_step_converges() -> Result<()> {
     for moment in [
         "test -e /etc/etcd/main/rollback",
         "test -e /etc/etcd/main/founding-permit",
-        "test -e /var/lib/etcd/main/member",
+        "test -e /var/lib/etcd-members/main/member",
     ] {
         kill_provider_when(&lab, &terraform, "a2", moment)?;
     }
@@ -235,7 +239,8 @@ fn the_data_that_an_earlier_attempt_staged_leaves_room_for_the_next() -> Result<
     let base = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?;
     terraform.converge(&base.render())?;
     save_snapshot(&lab, &terraform, "good.db")?;
-    let stage = "cd /var/lib/etcd/main; mkdir restoring; cat /dev/zero >restoring/db; chown -R etcd-main restoring";
+    let stage =
+        "cd /var/lib/etcd-members/main; mkdir restoring; cat /dev/zero >restoring/db; chown -R etcd-main restoring";
     run_on(&lab, "a1", &format!("set +e; {stage}"))?;
     terraform.converge(&base.with_cluster("recovery", rollback_hcl(&terraform, "good.db", &[])?).render()).map(drop)
 }
@@ -256,5 +261,7 @@ fn a_rollback_needs_neither_the_unit_nor_the_user_of_a_member() -> Result<()> {
     )?;
     run_on(&lab, "b1", "systemctl stop etcd-main; userdel etcd-main")?;
     terraform.converge(&base.with_cluster("recovery", rollback_hcl(&terraform, "good.db", &[])?).render())?;
-    hosts.iter().try_for_each(|host| run_on(&lab, host, "test -f /var/lib/etcd/main/member.before-*/snap/db").map(drop))
+    hosts
+        .iter()
+        .try_for_each(|host| run_on(&lab, host, "test -f /var/lib/etcd-members/main/member.before-*/snap/db").map(drop))
 }

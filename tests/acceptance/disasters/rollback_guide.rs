@@ -88,13 +88,13 @@ fn deleted_keys_come_back_from_history_or_by_a_rollback_that_can_be_undone() -> 
     roll_back_to(file.trim())?;
     ensure!(contents()? == original);
 
-    let aside = run_on(&lab, "a1", "mkdir /root/main; ls -d /var/lib/etcd/main/member.before-*")?;
+    let aside = run_on(&lab, "a1", "mkdir /root/main; ls -d /var/lib/etcd-members/main/member.before-*")?;
     let mut replay = PageSection::of_page(GUIDE_PATH, "Recover data that was moved aside")?;
     replay.next_block("console")?;
     let commands = replay
         .next_block("shell")?
         .replace(
-            "/var/lib/etcd/main.removed-20260101T000000Z /root/main",
+            "/var/lib/etcd-members/main.removed-20260101T000000Z /root/main",
             &format!("{} /root/main/member", aside.trim()),
         )
         .replace("/usr/local/lib/etcd", "/opt/etcd");

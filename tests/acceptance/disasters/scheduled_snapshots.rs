@@ -178,7 +178,11 @@ fn a_lost_cluster_comes_back_from_its_scheduled_snapshots() -> Result<()> {
     // Terraform's machine is lost, and all members' data.
     drop(terraform);
     for host in HOSTS {
-        run_on(&lab, host, "systemctl kill -s KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd/main")?;
+        run_on(
+            &lab,
+            host,
+            "systemctl kill -s KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd-members/main",
+        )?;
     }
     restore_by_guide(&lab, &newest, &before, &desired)?;
     Ok(())
@@ -266,7 +270,11 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
     for (wrong, address, words) in [
         ("{ schedule = \"every hour\" }", "etcd_member.this", "not a systemd calendar expression"),
         ("{ schedule = \"hourly\", keep = 0 }", "etcd_member.this", "at least 1"),
-        ("{ schedule = \"hourly\", directory = \"/var/lib/etcd/main/snapshots\" }", one, "is renamed as a whole"),
+        (
+            "{ schedule = \"hourly\", directory = \"/var/lib/etcd-members/main/snapshots\" }",
+            one,
+            "is renamed as a whole",
+        ),
     ] {
         terraform.write_config_and_init(&with(wrong)?)?;
         ErrorDiagnostic::assert_on_attribute(&terraform.apply_errors()?, address, "snapshots", &[words])?;
@@ -354,7 +362,7 @@ fn a_learner_takes_no_snapshot() -> Result<()> {
     eventually("etcd takes c1 out", || {
         Ok(run_etcdctl(&lab, "a1", &format!("member remove {:x}", of_c1("a1")?.id)).is_ok())
     })?;
-    run_on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+    run_on(&lab, "c1", "systemctl stop etcd-main; rm -r /var/lib/etcd-members/main/member")?;
     eventually("etcd takes a learner", || {
         let add = "member add c1 --learner --peer-urls=https://c1.main.etcd.internal:2380";
         Ok(run_etcdctl(&lab, "a1", add).is_ok())

@@ -60,7 +60,11 @@ fn check_split_brain_is_repaired(name: &str, given_up: &[&str], stays: &str) -> 
     plan.expect_warning("cluster-split", &["has c1, and", "has a1, b1."])?;
     // The steps of the guide.
     for host in given_up {
-        run_on(&lab, host, "systemctl stop etcd-main && mv /var/lib/etcd/main/member /var/lib/etcd/main.split")?;
+        run_on(
+            &lab,
+            host,
+            "systemctl stop etcd-main && mv /var/lib/etcd-members/main/member /var/lib/etcd-members/main/member.before-split",
+        )?;
     }
     lab.open_ports("c1")?;
     if !given_up.contains(&"c1") {

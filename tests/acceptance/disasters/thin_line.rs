@@ -167,7 +167,7 @@ fn an_interrupted_download_leaves_no_copy() -> Result<()> {
     let running = begin_download(&lab, &terraform)?;
     lab.power_cycle("a1")?;
     ensure!(!running.wait()?.success() && !terraform.work_dir().join("saved.db").exists());
-    let copies = run_on(&lab, "a1", "find /var/lib/etcd -path '*download*' -type f -size +0")?;
+    let copies = run_on(&lab, "a1", "find /var/lib/etcd-members -path '*download*' -type f -size +0")?;
     ensure!(copies.is_empty(), "{copies}");
     Ok(())
 }

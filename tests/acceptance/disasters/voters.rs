@@ -108,7 +108,7 @@ fn running_members_without_a_wal_join_again_one_by_one() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("no-wal")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = bootstrap_with_test_key(&lab, &THREE_HOSTS)?;
     for host in THREE_HOSTS {
-        run_on(&lab, host, "rm /var/lib/etcd/main/member/wal/*.wal")?;
+        run_on(&lab, host, "rm /var/lib/etcd-members/main/member/wal/*.wal")?;
     }
     let before = member_start_times(&lab, &THREE_HOSTS)?;
     let applied =

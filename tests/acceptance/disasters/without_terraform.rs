@@ -72,7 +72,7 @@ fn a_survivor_whose_database_is_ahead_of_its_log_keeps_its_data() -> Result<()> 
     terraform.apply()?;
     let on_survivor = |script: &str| {
         lab.write_file("a1", "/root/step", script.as_bytes())?;
-        run_on(&lab, "a1", "cd /var/lib/etcd/main; timeout 110 sh -e /root/step")
+        run_on(&lab, "a1", "cd /var/lib/etcd-members/main; timeout 110 sh -e /root/step")
     };
     on_survivor(
         "cp -a member/wal /root/wal; for n in $(seq 10); do etcdctl-main put kept $n; done

@@ -82,7 +82,7 @@ fn a_dead_server_is_removed() -> Result<()> {
     ensure!(left.trim().is_empty(), "{left}");
     fixture.terraform.write_file("main.tf", &Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render())?;
     fixture.terraform.apply()?;
-    lab.exec("b1", "ls -d /var/lib/etcd/main/member.removed-*")?.ok()?;
+    lab.exec("b1", "ls -d /var/lib/etcd-members/main/member.removed-*")?.ok()?;
     fixture.member_hosts = THREE_HOSTS.to_vec();
     fixture.assert_healthy()
 }
@@ -258,8 +258,11 @@ fn lost_data_a_stale_learner_and_a_forced_replacement_take_one_apply_each() -> R
 
     let old = listed_member_id(&lab, "a1", "b1")?;
     let writer = Writer::start(&lab, &THREE_HOSTS)?;
-    lab.exec("b1", "systemctl kill --signal=KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd/main")?
-        .ok()?;
+    lab.exec(
+        "b1",
+        "systemctl kill --signal=KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd-members/main",
+    )?
+    .ok()?;
     let (took, _) = timed_apply(&fixture, &three, &[])?;
     fixture.assert_healthy()?;
     ensure!(listed_member_id(&lab, "a1", "b1")? != old, "b1 came back under its ID, without its data");

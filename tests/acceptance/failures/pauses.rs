@@ -24,7 +24,8 @@ fn a_pause_in_a_roll_costs_only_another_observation() -> Result<()> {
     let before = member_start_times(&lab, &hosts)?;
     // The first restart can't end before the provider is paused.
     for host in hosts {
-        let hold = "flock /var/lib/etcd/main/member/snap/db sh -c 'until [ -e /run/paused ]; do sleep 0.2; done'";
+        let hold =
+            "flock /var/lib/etcd-members/main/member/snap/db sh -c 'until [ -e /run/paused ]; do sleep 0.2; done'";
         lab.exec(host, &format!("systemd-run --quiet {hold}"))?.ok()?;
     }
     let apply = fixture.terraform.start_in_background(&["apply", "-auto-approve", "-no-color"])?;

@@ -162,7 +162,7 @@ struct FrozenDisk<'a>(&'a Lab);
 
 impl Drop for FrozenDisk<'_> {
     fn drop(&mut self) {
-        self.0.exec("c1", "fsfreeze --unfreeze /var/lib/etcd").ok();
+        self.0.exec("c1", "fsfreeze --unfreeze /var/lib/etcd-members").ok();
     }
 }
 
@@ -170,7 +170,7 @@ impl Drop for FrozenDisk<'_> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_transfer_to_a_stalled_disk_survives() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-disk")).only_hosts(&HOSTS).start()?;
-    lab.mount_slow_disk("c1", "/var/lib/etcd", 100_000)?;
+    lab.mount_slow_disk("c1", "/var/lib/etcd-members", 100_000)?;
     let configuration =
         Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?.with_member("config", SHORT_LOG_CONFIG);
     let fixture =
@@ -191,7 +191,7 @@ fn a_transfer_to_a_stalled_disk_survives() -> Result<()> {
     };
     eventually("the transfer begins", || Ok(transfer()?.is_some()))?;
     let frozen = FrozenDisk(&lab);
-    run_on(&lab, "c1", "fsfreeze --freeze /var/lib/etcd")?;
+    run_on(&lab, "c1", "fsfreeze --freeze /var/lib/etcd-members")?;
     run_on(&lab, "a1", "tc qdisc del dev eth0 root")?;
     // The probes of the closed window come ever more seldom. An apply that waits meanwhile runs its own script on both
     // servers.

@@ -206,7 +206,7 @@ impl<'a> KillTrials<'a> {
             lab.trust_host_key(dead)?;
         }
         for host in ALL_HOSTS {
-            lab.exec(host, "rm -rf /var/lib/etcd/main.*")?.ok()?;
+            lab.exec(host, "rm -rf /var/lib/etcd-members/main.*")?.ok()?;
         }
         let record = self.stats.entry(change).or_default();
         if outcome.was_killed {
@@ -253,8 +253,7 @@ impl<'a> KillTrials<'a> {
             }
             Change::WipeMember => {
                 let host = self.rng.choose(&hosts).context("nobody to wipe")?;
-                let wipe =
-                    "systemctl kill --signal=KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd/main";
+                let wipe = "systemctl kill --signal=KILL etcd-main; systemctl stop etcd-main; rm -rf /var/lib/etcd-members/main";
                 self.lab().exec(host, wipe)?.ok()?;
             }
             Change::ReplaceServer => {

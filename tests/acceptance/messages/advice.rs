@@ -123,12 +123,12 @@ fn advice_about_a_members_data_works() -> Result<()> {
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
 
     // The token is gone, and the IDs in the data can't be read: it is written again by hand.
-    let unreadable = "systemctl stop etcd-main; rm /etc/etcd/main/token; chmod 0 /var/lib/etcd/main/member/wal";
+    let unreadable = "systemctl stop etcd-main; rm /etc/etcd/main/token; chmod 0 /var/lib/etcd-members/main/member/wal";
     run_on(&lab, "b1", unreadable)?;
     let (_, output) = user.assert_refused(&usual, &["the file `token` is gone", "`terraform state show`"])?;
     let file = path_after(&output, "The file is ")?;
     let token = user.terraform.run_shell(PRINT_TOKEN_COMMAND)?.ok()?;
-    run_on(&lab, "b1", &format!("echo {} >{file}; chmod 700 /var/lib/etcd/main/member/wal", token.trim()))?;
+    run_on(&lab, "b1", &format!("echo {} >{file}; chmod 700 /var/lib/etcd-members/main/member/wal", token.trim()))?;
     user.assert_apply_recovers(&usual, &THREE_HOSTS).context("the token is written again")?;
 
     // The same with data that is not needed.
@@ -139,7 +139,7 @@ fn advice_about_a_members_data_works() -> Result<()> {
     user.assert_apply_recovers(&usual, &THREE_HOSTS).context("the data is moved away")?;
 
     // Another data directory.
-    let other = "/var/lib/etcd/other";
+    let other = "/var/lib/etcd-members/other";
     let moved = usual.clone().with_member("data_dir", format!("each.key == \"b1\" ? {} : null", hcl_string(other)));
     user.assert_refused(&moved, &["terraform taint 'ADDRESS'"])?;
     user.terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
@@ -148,11 +148,11 @@ fn advice_about_a_members_data_works() -> Result<()> {
     // The state does not have the member any more, and the configuration has the former directory.
     let forgotten = ["state", "rm", "etcd_member.this[\"b1\"]"];
     user.terraform.run(&forgotten)?.ok()?;
-    user.assert_refused(&usual, &["the member's data is in /var/lib/etcd/other", "Set `data_dir` to"])?;
+    user.assert_refused(&usual, &["the member's data is in /var/lib/etcd-members/other", "Set `data_dir` to"])?;
     user.assert_apply_recovers(&moved, &THREE_HOSTS).context("the data is elsewhere")?;
 
     // Files of others where a new member is to be.
-    run_on(&lab, "a2", "mkdir -p /var/lib/etcd/main && echo others >/var/lib/etcd/main/notes")?;
+    run_on(&lab, "a2", "mkdir -p /var/lib/etcd-members/main && echo others >/var/lib/etcd-members/main/notes")?;
     let four = ["a1", "a2", "b1", "c1"];
     let grown = |version: &str| -> Result<Configuration> {
         let whose =
@@ -227,7 +227,7 @@ fn advice_for_a_lost_quorum_works() -> Result<()> {
     // Two of three have lost their data: no other member can leave or join, and the cluster is recovered from the
     // third.
     for host in ["b1", "c1"] {
-        run_on(&lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+        run_on(&lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd-members/main/member")?;
     }
     let guide = "\"Recover from quorum loss\" in the guide \"Disaster recovery\"";
     user.assert_refused(&count(&THREE_HOSTS, 20002)?, &["Code: member-no-cluster", guide])?;
@@ -287,12 +287,12 @@ fn advice_for_a_refused_bootstrap_works() -> Result<()> {
     // The machines were installed again, and the disks with the data are there.
     user.terraform.destroy()?;
     for host in THREE_HOSTS {
-        run_on(&lab, host, "mv /var/lib/etcd/main.removed-* /var/lib/etcd/main")?;
+        run_on(&lab, host, "mv /var/lib/etcd-members/main.removed-* /var/lib/etcd-members/main")?;
     }
     let guide = "see \"Recover data that was moved aside\"";
     let (output, _) = user.assert_refused(&usual, &["says which cluster the data belongs to", guide])?;
     for host in THREE_HOSTS {
-        run_on(&lab, host, advised_command(&output, "mv -T /var/lib/etcd/main ")?)?;
+        run_on(&lab, host, advised_command(&output, "mv -T /var/lib/etcd-members/main ")?)?;
     }
     recover_moved_aside_data(&lab, &user.terraform, &usual.render())?;
 

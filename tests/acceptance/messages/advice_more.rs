@@ -31,7 +31,7 @@ fn with_recovery(configuration: &Configuration, survivor: &str, lost: &[&str]) -
 /// Stops the members on these hosts, and deletes their data.
 fn wipe_member_data(lab: &Lab, hosts: &[&str]) -> Result<()> {
     for host in hosts {
-        run_on(lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+        run_on(lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd-members/main/member")?;
     }
     Ok(())
 }
@@ -62,7 +62,7 @@ fn advice_for_a_refused_recovery_works() -> Result<()> {
 
     // The same once more, where `recovery` was left in the configuration; and b1 has what another cluster left there.
     wipe_member_data(&lab, &["a1", "b1"])?;
-    run_on(&lab, "b1", "mkdir -p /var/lib/etcd/main/member/wal; echo other >/etc/etcd/main/token")?;
+    run_on(&lab, "b1", "mkdir -p /var/lib/etcd-members/main/member/wal; echo other >/etc/etcd/main/token")?;
     user.assert_refused(&from_c1, &["\"Recover from quorum loss\" in the guide \"Disaster recovery\""])?;
     user.terraform.write_file("main.tf", &usual.render())?;
     user.terraform.apply_expecting_failure()?;
@@ -243,7 +243,7 @@ fn advice_about_members_works() -> Result<()> {
     // The state is older than the member's data directory.
     let state = user.terraform.work_dir().join("terraform.tfstate");
     let before = fs::read(&state)?;
-    let moved = usual.clone().with_member("data_dir", "each.key == \"b1\" ? \"/var/lib/etcd/other\" : null");
+    let moved = usual.clone().with_member("data_dir", "each.key == \"b1\" ? \"/var/lib/etcd-members/other\" : null");
     user.terraform.write_file("main.tf", &moved.clone().members_on(&["a1", "a2", "c1"]).render())?;
     user.terraform.apply()?;
     user.assert_apply_recovers(&moved, &four)?;
@@ -251,7 +251,7 @@ fn advice_about_members_works() -> Result<()> {
     user.assert_refused(
         &usual,
         &[
-            "Set `data_dir` to \"/var/lib/etcd/other\"",
+            "Set `data_dir` to \"/var/lib/etcd-members/other\"",
             "Before that, remove this member from the state (`terraform state rm`)",
         ],
     )?;

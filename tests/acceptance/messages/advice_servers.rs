@@ -119,7 +119,7 @@ fn advice_about_a_token_works() -> Result<()> {
     fs::remove_file(user.terraform.work_dir().join("import.tf"))?;
 
     // A quorum is lost, and a server does not say whose its data is.
-    run_on(&lab, "a1", "systemctl stop etcd-main; rm -r /var/lib/etcd/main/member")?;
+    run_on(&lab, "a1", "systemctl stop etcd-main; rm -r /var/lib/etcd-members/main/member")?;
     let nameless = "systemctl stop etcd-main; rm -f /etc/etcd/main/token /etc/etcd/main/founded";
     run_on(&lab, "b1", nameless)?;
     let words = "main goes on from c1, and what only others had is lost";

@@ -81,7 +81,7 @@ fn etcd_config_files(lab: &Lab) -> Result<Vec<String>> {
 
 /// Stops the member on `b1`, and overwrites its database so that etcd can't read it.
 fn corrupt_b1_database(lab: &Lab) -> Result<()> {
-    let spoil = "systemctl stop etcd-main; dd if=/dev/zero of=/var/lib/etcd/main/member/snap/db bs=4096 count=4 conv=notrunc status=none; \
+    let spoil = "systemctl stop etcd-main; dd if=/dev/zero of=/var/lib/etcd-members/main/member/snap/db bs=4096 count=4 conv=notrunc status=none; \
                  systemctl start --no-block etcd-main";
     lab.exec("b1", spoil)?.ok().map(drop)
 }

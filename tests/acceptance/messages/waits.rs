@@ -10,7 +10,7 @@ use crate::harness::configuration::Configuration;
 use crate::harness::observe::{eventually, move_leader_to, run_etcdctl, run_on};
 use crate::lab_prefix;
 
-const SNAP_DIR: &str = "/var/lib/etcd/main/member/snap";
+const SNAP_DIR: &str = "/var/lib/etcd-members/main/member/snap";
 /// The `timeouts` value for an apply that has to fail long before it is reached.
 const LONG_TIMEOUT: Duration = Duration::from_secs(150);
 
@@ -25,7 +25,7 @@ fn a_database_that_root_has_defragmented_gets_its_owner_back() -> Result<()> {
     let configuration = config_with_short_timeouts(&lab, &["a1"])?;
     let user = AdviceFollower::with_cluster(&lab, &configuration)?;
     let defragment = format!(
-        "systemctl stop etcd-main && cd /opt/etcd/{ETCD_VERSION} && {{ ./etcdutl defrag --data-dir /var/lib/etcd/main || ./etcdctl defrag --data-dir /var/lib/etcd/main; }} &&
+        "systemctl stop etcd-main && cd /opt/etcd/{ETCD_VERSION} && {{ ./etcdutl defrag --data-dir /var/lib/etcd-members/main || ./etcdctl defrag --data-dir /var/lib/etcd-members/main; }} &&
          mkdir /var/lib/others && cd /var/lib/others && touch soft hard && ln -s $PWD {SNAP_DIR}/folder && ln -s $PWD/soft {SNAP_DIR}/soft && ln hard {SNAP_DIR}/hard &&
          test $(stat -c %U {SNAP_DIR}/db) = root && systemctl start --no-block etcd-main"
     );

@@ -192,7 +192,7 @@ fn an_apply_that_holds_the_lock_rescues_the_member_that_it_waits_for() -> Result
     run_on(
         &lab,
         "a1",
-        "systemd-run --quiet --unit hold flock /var/lib/etcd/main/member/snap/db sh -c 'touch /run/held; sleep 300'",
+        "systemd-run --quiet --unit hold flock /var/lib/etcd-members/main/member/snap/db sh -c 'touch /run/held; sleep 300'",
     )?;
     let mut running = terraform.start_in_background(&["apply", "-auto-approve", "-input=false"])?;
     eventually("a1 restarts", || Ok(lab.read_file("a1", "/run/held").is_ok()))?;

@@ -48,11 +48,12 @@ fn a_conflicting_hosts_line_and_a_closed_directory_are_reported() -> Result<()> 
     lab.exec("b1", &format!("sed -i '1i {foreign}' /etc/hosts"))?.ok()?;
     let refused = terraform.apply_expecting_failure()?;
     ensure!(refused.contains(&format!("line 1: {foreign}")), "{refused}");
-    lab.exec("b1", "sed -i 1d /etc/hosts; install -d -m 700 /var/lib/etcd; touch /var/lib/etcd/other")?.ok()?;
+    lab.exec("b1", "sed -i 1d /etc/hosts; install -d -m 700 /var/lib/etcd-members; touch /var/lib/etcd-members/other")?
+        .ok()?;
     let refused = terraform.apply_expecting_failure()?;
-    ensure!(refused.contains("cannot enter /var/lib/etcd (root:root, mode 700)"), "{refused}");
+    ensure!(refused.contains("cannot enter /var/lib/etcd-members (root:root, mode 700)"), "{refused}");
 
-    lab.exec("b1", "chmod 755 /var/lib/etcd")?.ok()?;
+    lab.exec("b1", "chmod 755 /var/lib/etcd-members")?.ok()?;
     terraform.apply()?;
     terraform.assert_empty_plan()?;
     assert_one_cluster(&lab, &hosts)?;

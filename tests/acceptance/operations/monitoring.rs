@@ -131,7 +131,7 @@ fn bootstrap_with_prometheus<'a>(
 fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("alerts")).only_hosts(&THREE_HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
-    lab.mount_slow_disk("c1", "/var/lib/etcd", 10_000)?;
+    lab.mount_slow_disk("c1", "/var/lib/etcd-members", 10_000)?;
     let store = S3Server::start(&lab)?;
     let configuration = Configuration::new(&lab, &THREE_HOSTS, TESTED_ETCD_VERSION)?.with_member(
         "snapshots",
@@ -160,12 +160,12 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
     lab.set_link_delay("B", "C", Delay::ms(250.0))?;
     fault(&["FarPeer b1 c1", "FarPeer c1 b1"], &|| lab.set_link_delay("B", "C", Delay::ms(25.0)))?;
     move_leader_to(&lab, &THREE_HOSTS, "a1")?;
-    lab.set_disk_write_limit("c1", "/var/lib/etcd", 3)?;
+    lab.set_disk_write_limit("c1", "/var/lib/etcd-members", 3)?;
     eventually("the disk is slow", || {
         run_etcdctl(&lab, "a1", "put key 1")?;
         Ok(!query_prometheus(&lab, "ALERTS{alertname='EtcdSlowDisk', alertstate='firing'}")?.is_empty())
     })?;
-    fault(&["SlowDisk c1"], &|| lab.set_disk_write_limit("c1", "/var/lib/etcd", 10_000))?;
+    fault(&["SlowDisk c1"], &|| lab.set_disk_write_limit("c1", "/var/lib/etcd-members", 10_000))?;
 
     let dashboard: Value = serde_json::from_str(&example_file_with_short_times("dashboard.json")?)?;
     for panel in dashboard["panels"].as_array().context("no panels")? {

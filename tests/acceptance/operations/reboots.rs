@@ -67,7 +67,7 @@ fn the_progress_shows_why_a_rebooted_member_does_not_start() -> Result<()> {
     run_on(
         &lab,
         "b1",
-        "mv /var/lib/etcd/main /srv/data; mkdir /var/lib/etcd/main; mount --bind /srv/data /var/lib/etcd/main",
+        "mv /var/lib/etcd-members/main /srv/data; mkdir /var/lib/etcd-members/main; mount --bind /srv/data /var/lib/etcd-members/main",
     )?;
     let progress = terraform.work_dir().join("progress");
     std::thread::scope(|scope| {
@@ -79,7 +79,7 @@ fn the_progress_shows_why_a_rebooted_member_does_not_start() -> Result<()> {
                 .lines()
                 .any(|line| line.contains("etcd-main.service is failed") && line.contains("log line: etcd-main")))
         });
-        run_on(&lab, "b1", "mount --bind /srv/data /var/lib/etcd/main; systemctl start etcd-main")?;
+        run_on(&lab, "b1", "mount --bind /srv/data /var/lib/etcd-members/main; systemctl start etcd-main")?;
         action.join().expect("it does not panic")?;
         shown.with_context(|| std::fs::read_to_string(&progress).unwrap_or_default())
     })

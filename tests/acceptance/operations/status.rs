@@ -188,7 +188,7 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("status-poor")).only_hosts(&HOSTS).start()?;
-    let data = "/var/lib/etcd";
+    let data = "/var/lib/etcd-members";
     lab.mount_slow_disk("c1", data, 100_000)?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let good = Configuration::new(&lab, &HOSTS, TESTED_ETCD_VERSION)?;

@@ -48,7 +48,8 @@ fn bootstrap_and_check_cas(lab: &Lab, terraform: &Terraform, before: &HostFinger
         for host in HOSTS {
             let there = lab.read_file(host, &format!("/etc/etcd/main/pki/{ca}-ca.crt"))?;
             ensure!(there.trim() == certificate.trim(), "{host} trusts another {ca} authority");
-            let found = lab.exec(host, &format!("grep -rlF {} /etc /var/lib/etcd /run /tmp", hcl_string(middle)))?;
+            let found =
+                lab.exec(host, &format!("grep -rlF {} /etc /var/lib/etcd-members /run /tmp", hcl_string(middle)))?;
             ensure!(found.stdout.is_empty(), "the authority's key is on {host}: {}", found.stdout);
         }
     }

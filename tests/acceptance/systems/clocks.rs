@@ -57,7 +57,7 @@ fn an_initial_member_whose_clock_is_far_off_is_named() -> Result<()> {
         .run_with_codes("apply", &[])?
         .expect_refusal(CLOCK_ERROR_CODE, &["c1 is 90 days behind", "date -u"])?;
     ensure!(refused.error_codes.len() == 1, "{refused}");
-    run_on(&lab, "c1", "test ! -e /var/lib/etcd/main")?;
+    run_on(&lab, "c1", "test ! -e /var/lib/etcd-members/main")?;
     correct_clock(&lab, "c1")?;
     terraform.apply()?;
     assert_one_cluster(&lab, &THREE_HOSTS).map(drop)

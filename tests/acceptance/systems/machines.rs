@@ -30,9 +30,12 @@ fn a_container_a_read_only_usr_and_selinux_are_supported() -> Result<()> {
     run_on(&lab, "a1", "grep 'Seccomp:.2' /proc/$(pgrep -x etcd)/status")?;
     run_on(&lab, "b1", "pgrep -f ^/opt/etcd-releases/")?;
     let labelled = lab.read_file("c1", "/root/labelled")?;
-    for path in
-        ["/opt/etcd-releases", "/var/lib/etcd/main", "/etc/etcd/main/guard", "/etc/systemd/system/etcd-main.service"]
-    {
+    for path in [
+        "/opt/etcd-releases",
+        "/var/lib/etcd-members/main",
+        "/etc/etcd/main/guard",
+        "/etc/systemd/system/etcd-main.service",
+    ] {
         ensure!(labelled.lines().any(|line| line == path), "{path} is not among {labelled}");
     }
 
@@ -131,7 +134,11 @@ fn each_server_problem_is_reported_before_a_member_is_installed() -> Result<()> 
             "sed -i 's/^hosts:/& files/' /etc/nsswitch.conf",
         ),
         ("install -d -m 700 /etc/etcd /etc/etcd/other", "/etc/etcd (root:root, mode 700)", "chmod 755 /etc/etcd"),
-        ("install -d -m 700 -o guest /var/lib/etcd", "/var/lib/etcd (guest:root, mode 700)", "rmdir /var/lib/etcd"),
+        (
+            "install -d -m 700 -o guest /var/lib/etcd-members",
+            "/var/lib/etcd-members (guest:root, mode 700)",
+            "rmdir /var/lib/etcd-members",
+        ),
         ("chmod 750 /srv", "/srv (root:root, mode 750)", "chmod 755 /srv"),
         ("mount -o remount,bind,noexec /srv", "mounted with noexec", "mount -o remount,bind,exec /srv"),
     ] {

@@ -27,7 +27,7 @@ fn run_advised_command(lab: &Lab, output: &CommandResult, with: &str) -> Result<
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_a_rule_of_tmpfiles_outlasts_a_reboot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("tmpfiles")).only_hosts(&["a1"]).start()?;
-    let rule = "echo 'd /var/lib/etcd 0700 guest guest - -' >/usr/lib/tmpfiles.d/etcd-wrapper.conf";
+    let rule = "echo 'd /var/lib/etcd-members 0700 guest guest - -' >/usr/lib/tmpfiles.d/etcd-wrapper.conf";
     run_on(&lab, "a1", &format!("{rule}; systemd-tmpfiles --create etcd-wrapper.conf"))?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.write_config_and_init(&single_member_config(&lab)?.render())?;

@@ -49,7 +49,11 @@ fn members_run_under_openrc() -> Result<()> {
     terraform.assert_empty_plan()?;
 
     // Without its data it stays stopped, and an apply has it join.
-    run_on(&lab, "a1", "rc-service etcd-main stop && rm -r /var/lib/etcd/main/member && rc-service etcd-main start")?;
+    run_on(
+        &lab,
+        "a1",
+        "rc-service etcd-main stop && rm -r /var/lib/etcd-members/main/member && rc-service etcd-main start",
+    )?;
     eventually("the guard refuses", || {
         Ok(run_on(&lab, "a1", "/etc/etcd-services state etcd-main")?.trim() == "failed")
     })?;

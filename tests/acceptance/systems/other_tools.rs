@@ -71,6 +71,7 @@ fn no_owner_changes_while_etcd_runs_with_its_old_group() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_moves_the_data_out_of_the_reach_of_kubeadm() -> Result<()> {
     let lab = lab_of("kubeadm", &HOSTS)?;
+    run_on(&lab, "b1", "mkdir /var/lib/etcd; mount -t tmpfs -o mode=755 disk /var/lib/etcd")?;
     let terraform = ClusterFixture::bootstrap(&lab, &HOSTS)?.terraform;
     run_on(&lab, "b1", "cp /bin/true /usr/bin/kubeadm")?;
     let code = "data-in-kubeadm-directory";

@@ -22,7 +22,8 @@ fn pause_next_start(lab: &Lab, host: &str, seconds: u32) -> Result<()> {
 
 /// Takes the lock on the database when etcd exits. The next etcd waits for it before it reads its log.
 fn delay_next_start(lab: &Lab, host: &str, seconds: u32) -> Result<()> {
-    run_on(lab, host, &format!("systemd-run --quiet flock /var/lib/etcd/main/member/snap/db sleep {seconds}")).map(drop)
+    run_on(lab, host, &format!("systemd-run --quiet flock /var/lib/etcd-members/main/member/snap/db sleep {seconds}"))
+        .map(drop)
 }
 
 #[test]

@@ -228,6 +228,7 @@ pub(crate) fn adoption_config(lab: &Lab, hosts: &[&str], version: &str, kind: Pl
     let configuration =
         Configuration::new(lab, hosts, version)?.with_member("config", "{ \"snapshot-count\" = \"20000\" }");
     let keys = "{ main = { peer_private_key = file(\"peer.key\"), client_private_key = file(\"client.key\") } }";
+    let configuration = configuration.with_provider("accepted_warnings", "[\"certificate-names-dropped\"]");
     Ok(match kind {
         PlainSetup::Debian => {
             configuration.with_cluster("tls", "{ enabled = false }").with_cluster("advertise_to_clients", "\"names\"")
@@ -291,8 +292,16 @@ fn check_adoption(name: &str, version: &str, kind: PlainSetup, by_id: bool, exte
         // root runs it, and nothing can be executed where root's own data is.
         lab.exec("a1", "mount --bind /var/lib /var/lib && mount -o remount,bind,noexec /var/lib")?.ok()?;
     }
-    let text = adoption_config(&lab, &HOSTS, version, kind)?.render();
-    terraform.write_config_and_init(&(text.clone() + &import_blocks(&lab, &HOSTS, kind, by_id)?))?;
+    let configuration = adoption_config(&lab, &HOSTS, version, kind)?;
+    let (text, imports) = (configuration.render(), import_blocks(&lab, &HOSTS, kind, by_id)?);
+    if kind != PlainSetup::Debian {
+        terraform
+            .write_config_and_init(&(configuration.with_provider("accepted_warnings", "null").render() + &imports))?;
+        terraform
+            .run_with_codes("plan", &[])?
+            .expect_refusal("certificate-names-dropped", &["b1.old.example", "accepted_warnings"])?;
+    }
+    terraform.write_config_and_init(&(text.clone() + &imports))?;
     // The import and the plan only observe; and the plan announces the changes.
     let planned = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     let scheme = kind.scheme();
@@ -310,8 +319,6 @@ fn check_adoption(name: &str, version: &str, kind: PlainSetup, by_id: bool, exte
         !planned.contains("Code: cluster-lost") && !planned.contains("Code: machines-are-new"),
         "a running cluster is called lost:\n{planned}"
     );
-    let warned = planned.contains("Code: certificate-names-dropped") && planned.contains("b1.old.example");
-    ensure!(warned == (kind != PlainSetup::Debian), "of names that get lost:\n{planned}");
     ensure!(hosts()? == before, "the plan changed something");
 
     let begun = Instant::now();

@@ -33,7 +33,7 @@ fn a_member_gets_priority_and_comes_back_after_the_cis_chown() -> Result<()> {
     let mut benchmark = PageSection::of_page("docs/guides/kubernetes-and-patroni.md", "The CIS benchmark")?;
     ensure!(run(&benchmark.next_block("shell")?)?.trim() == "etcd-main:etcd-main 700");
     run("id etcd || useradd --system --user-group etcd\n\
-         chown -R etcd:etcd /var/lib/etcd; systemctl restart etcd-main || true")?;
+         chown -R etcd:etcd /var/lib/etcd-members; systemctl restart etcd-main || true")?;
     ensure!(run_etcdctl(&lab, "a1", "get recipe").is_err(), "the member runs without access to its data");
     run(&benchmark.next_block("shell")?)?;
     wait_for_a_write(&lab)?;

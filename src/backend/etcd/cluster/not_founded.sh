@@ -1,6 +1,6 @@
 # Another run may have founded the cluster since it was looked at: a permit beside data would be taken for somebody else's data.
-# Given: directory, data.
-if [ -s "$directory/etcd.yaml" ]; then read_data_dir "$directory"; data=$configured; fi
+# Given: directory.
+locate_data "${directory##*/}"
 if has_log "$data"; then
   echo "the member has started in the meantime: another Terraform run is bootstrapping the cluster. Apply again when that run has finished" >&2
   exit 3

@@ -19,6 +19,8 @@ use crate::host::ClockOffset;
 pub(crate) struct ServerObservation {
     /// What the server has of the cluster: the input of the bootstrap decision.
     pub cluster_files: ClusterFilesOnServer,
+    /// The data directory that the server's member has, or that the server is prepared for.
+    pub data_dir: String,
     /// The directories with moved-aside data of an earlier member of a cluster with this name.
     pub moved_aside_data_dirs: Vec<String>,
     /// Whether the server's member has a running process.

@@ -2,6 +2,7 @@
 tell date_first "$(date +%s.%N)"
 etc=/etc/etcd/$cluster
 locate_data "$cluster"
+tell data-place "$data"
 await_start "etcd-$cluster.service" "$etc" "$data"
 # An empty or truncated file names no cluster. The mark of the founding has the token too, and counts even if it is damaged.
 if [ -f "$etc/token" ] && ! whole_line "$etc/token"; then tell token-damaged yes; fi

@@ -93,9 +93,11 @@ impl<'a> Preflight<'a> {
         let checks = CHECKS.iter().filter(|check| self.settings.is_check_enabled(check.name));
         let probes: Vec<_> = checks.filter_map(|check| check.probe_script.as_ref()).collect();
         if is_new && !probes.is_empty() {
-            let data_dir = self.settings.data_dir.clone();
+            // A create has not chosen yet, and each server measures the place that it is prepared for.
+            let data_dir = self.settings.data_dir.as_ref().or(self.cluster.default_data_dir.as_ref());
             script = script
-                .set("disk_of", data_dir.unwrap_or_else(|| format!("/var/lib/etcd/{}", self.topology.cluster_name())))
+                .set("disk_of", data_dir.map_or("", String::as_str))
+                .line("disk_of=${disk_of:-$data}")
                 .include(PATH_USABILITY_SHELL_FUNCTIONS);
             for probe in probes {
                 let call = format!("if is_free; then {} & fi", probe.shell_function);

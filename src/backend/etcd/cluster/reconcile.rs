@@ -34,6 +34,7 @@ use crate::core::reconcile::cluster::{
 use crate::core::topology::Topology;
 use crate::core::topology::route_changes::{self, ChangedPeerRoute};
 use crate::core::topology::ssh_links::SshLinkTraffic;
+use crate::etcd::layout::choose_default_data_dir;
 use crate::etcd::lock::Lock;
 use crate::fleet::members::cluster_turn::take_cluster_lock;
 use crate::fleet::members::etcd_client::{BorrowedClientCertificate, EtcdClient};
@@ -62,6 +63,8 @@ pub(crate) struct ClusterBackend<'a> {
     failed_ssh_links: OnceLock<Vec<FailedSshLink>>,
     /// The client certificates that were borrowed from the servers during the last observation.
     borrowed_client_certificates: Mutex<Vec<BorrowedClientCertificate>>,
+    /// The default data directory that the first observation suggests.
+    default_data_dir: OnceLock<String>,
     connect_timeout: Duration,
 }
 
@@ -136,6 +139,7 @@ impl<'a> ClusterBackend<'a> {
                 timeout,
             },
             failed_ssh_links: OnceLock::new(),
+            default_data_dir: OnceLock::new(),
             borrowed_client_certificates: Mutex::default(),
             preflight: Preflight::new(
                 connections,
@@ -227,6 +231,10 @@ impl<'a> ClusterBackend<'a> {
             Backend::collect_preflight_measurements(self, &observations, &self.new_or_readdressed_servers).await;
         self.stop_preflight_listeners(&observations).await;
         evaluate_checks(&measurements)
+    }
+
+    pub(crate) fn default_data_dir(&self) -> Option<&str> {
+        self.default_data_dir.get().map(String::as_str)
     }
 
     pub(crate) fn prior_cluster(&self) -> Option<&'a PriorCluster> {
@@ -360,6 +368,8 @@ impl Backend for ClusterBackend<'_> {
             self.observe_servers(&removed_servers, None, certificate)
         );
         self.preflight.clear_ports_in_use_if_check_is_off(&mut desired_servers);
+        let data_dirs = desired_servers.values().flatten().map(|server| server.data_dir.as_str());
+        self.default_data_dir.get_or_init(|| choose_default_data_dir(&self.cluster.name, data_dirs));
         let observed = desired_servers.values().chain(removed_servers.values()).flatten();
         let certificates = observed.filter_map(|observed| observed.borrowed_client_certificate.clone()).collect();
         *self.borrowed_client_certificates.lock() = certificates;

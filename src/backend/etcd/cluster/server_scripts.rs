@@ -169,6 +169,7 @@ fn parse_observation(output: &ScriptOutput, topology: &Topology, received_at: Sy
     let member_is_running = UnitProperties::for_main_unit(output).main_pid().is_some();
     ServerObservation {
         cluster_files: parse_cluster_files(output, topology),
+        data_dir: output.value("data-place").unwrap_or_default().to_owned(),
         moved_aside_data_dirs: output.values("aside").map(str::to_owned).collect(),
         member_is_running,
         adoption_is_unfinished: output.value("adopting").is_some(),
@@ -263,10 +264,7 @@ pub(super) async fn write_peer_addresses_and_permit(
         script = preflight.add_stop_listener_steps(script);
     }
     script = hosts_file::add_steps_to_write_peer_addresses(script, topology, server, extra_lines, |script| {
-        script
-            .set("directory", &directory)
-            .set("data", format!("/var/lib/etcd/{cluster}"))
-            .line(CREATE_CLUSTER_DIR_SCRIPT)
+        script.set("directory", &directory).line(CREATE_CLUSTER_DIR_SCRIPT)
     });
     if let Some(BootstrapPermit { snapshot, .. }) = permit {
         let restore = snapshot.map(|(instructions, leases)| (instructions, *leases));

@@ -42,6 +42,8 @@ pub(crate) struct MemberApplyContext<'a> {
     pub ca_keys: &'a CaKeys,
     pub certificate_ledger: &'a CertificateLedger,
     pub plan_changes_tls_revoked: bool,
+    /// Whether neither the user nor an adoption chooses the data directory.
+    pub uses_default_data_dir: bool,
     /// Whether to verify afterward that every member is connected to every other one.
     pub verify_peer_connections: bool,
     /// Whether the member is already in Terraform's state, so that this is an update.

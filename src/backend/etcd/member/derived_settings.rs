@@ -11,7 +11,7 @@ use crate::core::membership::bootstrap::initial_etcd_ids::{
 };
 use crate::core::topology::{PeerAddressError, Server, Topology};
 use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
-use crate::etcd::layout::Layout;
+use crate::etcd::layout::{Layout, data_dir_in_package_dir};
 use crate::etcd::scheduled_snapshots;
 use crate::etcd::version::VersionRefusal;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -99,7 +99,10 @@ impl MemberModel {
     }
 
     pub fn data_dir(&self) -> String {
-        self.data_dir.clone().unwrap_or_else(|| default_data_dir(&self.cluster.name))
+        self.data_dir
+            .clone()
+            .or(self.cluster.default_data_dir.clone())
+            .unwrap_or_else(|| data_dir_in_package_dir(&self.cluster.name))
     }
 
     /// Returns how long before their expiry the member's certificates are renewed.
@@ -150,9 +153,4 @@ const DEFAULT_CERT_RENEWAL_WINDOW: time::Duration = time::Duration::days(60);
 /// Parses a value of `renew_before`, such as `60d`.
 pub(crate) fn parse_renewal_window(text: &str) -> Option<time::Duration> {
     time::Duration::try_from(MEMBER_RENEW_BEFORE_RANGE.parse(text).ok()?).ok()
-}
-
-/// Returns a member's data directory for when `data_dir` is not set.
-pub(crate) fn default_data_dir(cluster: &str) -> String {
-    format!("/var/lib/etcd/{cluster}")
 }

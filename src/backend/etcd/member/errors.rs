@@ -58,6 +58,11 @@ pub(crate) enum MemberApplyError {
     /// The server is not part of the cluster.
     #[error(transparent)]
     ServerNotInTopology(#[from] PeerAddressError),
+    #[error(
+        "server {server} has a disk, a link or data for {prepared}, but its member would keep its data in {planned}. Set `data_dir = {prepared:?}` for \
+         this member, and apply again. If that place is for something else, set `data_dir = {planned:?}`. The member was not changed"
+    )]
+    DiskAtOtherPlace { server: String, prepared: String, planned: String },
     /// The member's user can't access a path that it needs.
     #[error("server {server}: {problem_and_remedy}. Then apply again. The member was not changed")]
     PathInaccessible { server: String, problem_and_remedy: String },
@@ -298,6 +303,7 @@ pub(crate) enum MemberApplyErrorCode {
     AdoptionUndone,
     ChangedSincePlan,
     UpgradeLacksSnapshot,
+    DiskAtOtherPlace,
 }
 
 impl MemberApplyError {
@@ -305,6 +311,7 @@ impl MemberApplyError {
     pub(crate) fn code(&self) -> &'static str {
         let error = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
+            Self::DiskAtOtherPlace { .. } => return MemberApplyErrorCode::DiskAtOtherPlace.into(),
             Self::RefusalAlreadyReported { refusal_code, .. }
             | Self::AdoptionRefused { option_refusal_code: Some(refusal_code), .. } => return refusal_code,
             Self::VersionChangeRefused { refusal, .. } => return refusal.as_ref().into(),

@@ -10,7 +10,7 @@ use super::parts::MEMBER_PARTS;
 use super::permissions;
 use crate::config::model::server::ServerModel;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
-use crate::etcd::layout::{Layout, fallback_binaries_dir};
+use crate::etcd::layout::{Layout, fallback_binaries_dir, other_default_data_dir};
 use crate::etcd::restore::RESTORED_CLUSTER_TOKEN_FUNCTIONS;
 use crate::etcd::scheduled_snapshots::copy_marks::REPORT_COPY_MARKS_FUNCTION;
 use crate::etcd::version::Version;
@@ -73,6 +73,8 @@ pub(crate) struct ObserveOptions<'a> {
     pub borrow_client_certificate: bool,
     /// Whether to look for problems on the server that would prevent the install.
     pub check_install_blockers: bool,
+    /// Whether to check that a new member's disk is not at the other default data directory.
+    pub check_other_data_dir: bool,
     /// Whether to read the member ID from the write-ahead log even if the member runs. Without a quorum, etcd may not
     /// report its ID.
     pub read_member_id_from_wal: bool,
@@ -123,6 +125,7 @@ pub(crate) fn add_observe_steps(
     let hex_port = server_to_check.map(|server| format!("{:04X}", server.peer_port));
     let has_host_path = member.binary.as_ref().is_some_and(|binary| binary.host_path.is_some());
     let version = Version::parse(&member.version).ok().filter(|_| !has_host_path);
+    let other_data_dir = other_default_data_dir(&member.cluster.name, layout.data_dir().as_str());
     let old_service = member.cluster.adopted_from.as_deref();
     let checksummed_parts = MEMBER_PARTS.iter().filter(|_| options.checksum_files);
     let files: Vec<String> =
@@ -136,6 +139,7 @@ pub(crate) fn add_observe_steps(
         .set_flag("obstacles", options.check_install_blockers)
         .set("cluster", &member.cluster.name)
         .set("data", layout.data_dir().as_str())
+        .set("other_data", other_data_dir.filter(|_| options.check_other_data_dir).unwrap_or_default())
         .set("unit", layout.unit_name())
         .set("user", layout.system_user_name())
         .set("head", wal::METADATA_PREFIX_BYTES.to_string())

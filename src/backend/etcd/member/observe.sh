@@ -1,4 +1,4 @@
-# Observes the member on this server. Changes nothing. Given: cluster, data, unit, ports, binary, sum_can_wait, other_place, obstacles, files, with_key,
+# Observes the member on this server. Changes nothing. Given: cluster, data, other_data (or empty), unit, ports, binary, sum_can_wait, other_place, obstacles, files, with_key,
 # other_paths (whose owners and modes count, besides those of the files),
 # head (how many bytes of its log say whose it is), read_log (also if it runs), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), wakes_drive, schedule (where it is to be
 # seen whether something is in the way of it), reader, leader_timer (or empty), hex_port (its peer port as /proc has it, or empty).
@@ -39,6 +39,9 @@ tell data "$content"
 # Its files may be for another data directory, which has its data: with this one it would go on without that.
 read_data_dir "$etc"
 if [ -n "$configured" ] && [ "$configured" != "$data" ] && has_log "$configured"; then tell elsewhere "$configured"; fi
+if [ -n "$other_data" ] && [ ! -f "$etc/etcd.yaml" ] && [ ! -f "$etc/adopted-from" ] && is_prepared "$other_data" && ! is_prepared "$data"; then
+  tell prepared-data "$other_data"
+fi
 main=0
 shown=unit failed_watcher='' watcher=etcd-hosts@$cluster
 while IFS= read -r line; do

@@ -34,9 +34,9 @@ impl From<MachineReplacementDiagnostic<'_>> for Diagnostic {
             }
             MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk } => {
                 let detail = format!(
-                    "{} The cluster has `deletion_protection`, so the plan is refused. This step changed nothing. Replace one instance in each apply, with \
-                     `terraform apply -replace='<instance>'`. If all instances keep their data volumes, set `deletion_protection = false` for this \
-                     apply. {GUIDE_REFERENCE}",
+                    "{} So the plan is refused, unless the cluster has `deletion_protection = false`. This step changed nothing. Replace one instance in each apply, with \
+                     `terraform apply -replace='<instance>'`. Set `deletion_protection = false` for this apply only if all instances keep their \
+                     data volumes. {GUIDE_REFERENCE}",
                     describe_quorum_risk(&risk, "get new machines, according to their `instance_id`")
                 );
                 let summary = format!("This plan would cause quorum loss in the cluster {cluster}");

@@ -151,6 +151,9 @@ impl<'a> ClusterApply<'a> {
 
         let prior = &self.request.prior;
         set_bootstrap_attributes(&mut state, prior, &outcome);
+        if state.get(CLUSTER.default_data_dir()).is_unknown() {
+            state.set(CLUSTER.default_data_dir(), backend.default_data_dir());
+        }
         if !prior.is_null() {
             let failed_servers = outcome.write_failures_by_server.keys().cloned().collect();
             failed_update_state::restore_entries_of_failed_servers(

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use super::{ClusterResource, planned_attributes, snapshot_series};
 use crate::blocks::import::{ImportedCluster, ImportedMember, import_error, import_id, read_cluster};
 use crate::config::declare::object;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::model::cluster as model;
+use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::identity::IDENTITY;
 use crate::plugin::block::{ImportRequest, ImportResponse};
@@ -28,13 +30,21 @@ pub(super) fn identity_from_state(state: &Value) -> Value {
 
 impl ClusterResource {
     pub(super) async fn import_cluster(&self, request: &ImportRequest) -> ImportResponse {
-        self.read_state_from_servers(request).await.into()
+        let mut private = ClusterPrivateState::default();
+        let response = self.read_state_from_servers(request, &mut private).await.into();
+        ImportResponse { private: private.encode(), ..response }
     }
 
-    async fn read_state_from_servers(&self, request: &ImportRequest) -> Result<(Value, Diagnostics), Diagnostics> {
+    async fn read_state_from_servers(
+        &self,
+        request: &ImportRequest,
+        private: &mut ClusterPrivateState,
+    ) -> Result<(Value, Diagnostics), Diagnostics> {
         let target = import_id::parse_cluster_import(request, "etcd_cluster")?;
         let imported_cluster = read_cluster(&self.connections, &target).await?;
         let mut diagnostics = adoption_warnings(&imported_cluster);
+        let members = imported_cluster.members.into_values();
+        private.names_in_old_certificates = members.flat_map(|member| member.server_cert_names_to_be_dropped).collect();
         let mut state = imported_cluster.cluster_attributes;
         let topology = model::topology(&state, &Path::root(), &mut diagnostics);
         let Some(topology) = topology else {
@@ -60,17 +70,28 @@ impl ClusterResource {
     }
 }
 
+/// Refuses an adoption whose new certificates would lack names of the old ones. An import sees no configuration.
+pub(super) fn refuse_dropped_names(private: &ClusterPrivateState, planned: &Value) -> Option<Diagnostic> {
+    let extra_names = planned.get(CLUSTER.tls().extra_names());
+    let mut names = Vec::from_iter(extra_names.as_list().unwrap_or_default().iter().filter_map(Value::as_str));
+    let configured_count = names.len();
+    for old_name in &private.names_in_old_certificates {
+        if !names.iter().any(|name| name.eq_ignore_ascii_case(old_name)) {
+            names.push(old_name);
+        }
+    }
+    let is_known = extra_names.is_wholly_known() && !planned.get(CLUSTER.tls()).is_unknown();
+    (is_known && names.len() > configured_count).then(|| ClusterRefusal::CertificateNamesDropped { names }.into())
+}
+
 /// The warnings for the import of a cluster that the provider did not create: options that differ or are dropped,
-/// certificate names that are lost, and client URLs that change.
+/// and client URLs that change.
 fn adoption_warnings(imported_cluster: &ImportedCluster) -> Diagnostics {
-    let names =
-        sorted_union_across_members(&imported_cluster.members, |member| &member.server_cert_names_to_be_dropped);
     let options = sorted_union_across_members(&imported_cluster.members, |member| &member.options_not_needed_in_config);
     let urls = imported_cluster.members.values().filter_map(|member| member.comma_separated_client_urls.as_deref());
     let lines = differing_option_lines(&imported_cluster.members);
     let warnings = [
         (!lines.is_empty()).then_some(Warning::AdoptionOptionsDiffer { differing_option_lines: lines }),
-        (!names.is_empty()).then_some(Warning::ServerCertificateNamesDropped { names }),
         (!options.is_empty()).then_some(Warning::AdoptionOptionsDropped { options }),
         imported_cluster
             .has_unsupported_client_urls

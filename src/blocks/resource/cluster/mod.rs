@@ -7,6 +7,7 @@ mod bootstrap_status;
 mod ca_rotation_progress;
 mod certificate_authorities;
 mod certificate_revocation;
+mod default_data_dir;
 mod diagnostics;
 mod endpoints;
 mod failure_domains;
@@ -87,7 +88,7 @@ impl Resource for ClusterResource {
 
     fn upgrade_state(&self, version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
         let state = if version == 0 { planned_attributes::upgrade_v0_state(state) } else { state };
-        Ok(snapshot_series::upgrade_state(state))
+        Ok(default_data_dir::upgrade_state(snapshot_series::upgrade_state(state)))
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {

@@ -56,12 +56,16 @@ impl ClusterResource {
         let prior_with_bootstrap_status = &with_known_bootstrap_phase(prior_state, bootstrapped);
         let intent = self.decide_run_intent(prior_state, &request.planned, bootstrapped);
 
+        let private = ClusterPrivateState::decode(&request.private);
         let rotation = RotationContext {
-            earlier_requests: ClusterPrivateState::decode(&request.private).ca_rotation_requests,
+            earlier_requests: private.ca_rotation_requests.clone(),
             recovers: matches!(intent, RecoverFromQuorumLoss | RollBackToSnapshot),
         };
         let (mut planned, mut value_diagnostics) =
             planned_attributes::plan_computed_attributes(prior_state, request.planned, config, &rotation, bootstrapped);
+        if intent == AdoptExistingMembers {
+            value_diagnostics.extend(super::import::refuse_dropped_names(&private, &planned));
+        }
         let mut restore = restore_plan::plan_restore(
             &self.connections,
             intent,
@@ -244,6 +248,7 @@ impl ClusterResource {
             &session,
             prior,
             planned,
+            recovery::pending_recovery(prior, planned).is_some(),
             Box::pin(self.query_members_down(prior)),
         )
         .await

@@ -81,6 +81,7 @@ pub(super) fn plan_computed_attributes(
     let name = planned.get(CLUSTER.name()).clone();
     planned.set(CLUSTER.id(), name);
     snapshot_series::plan(prior, &mut planned);
+    super::default_data_dir::plan(prior, &mut planned);
     let topology = model::topology(&planned, &Path::root(), &mut diagnostics);
     set_topology_attributes(&mut planned, topology.as_ref());
 

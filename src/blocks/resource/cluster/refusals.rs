@@ -31,6 +31,10 @@ pub(crate) enum ClusterRefusal<'a> {
     AdvertisedPublicWithoutTls {
         setting_came_from_import: bool,
     },
+    /// `names` is what `tls.extra_names` needs in all.
+    CertificateNamesDropped {
+        names: Vec<&'a str>,
+    },
     CaRotationStepUnfinished {
         step: u8,
     },
@@ -141,6 +145,14 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                     the lost cluster, the new cluster would get the same cluster ID. Clients and old members could not tell the two apart. This step \
                     changed nothing. Give `token` a different value, or leave it out, and run the command again.";
                 Diagnostic::error("A new cluster needs a new token", detail).at(CLUSTER.token())
+            }
+            ClusterRefusal::CertificateNamesDropped { names } => {
+                let detail = format!(
+                    "The certificates that the members present to clients have names that the new certificates get only from `tls.extra_names`. A \
+                     client that uses such a name could no longer connect. This step changed nothing. Put this line into `tls` of the \
+                     etcd_cluster:\n\n  extra_names = {names:?}"
+                );
+                Diagnostic::error("The adoption would drop names from the members' certificates", detail).at(CLUSTER.tls())
             }
             ClusterRefusal::CaRotationStepUnfinished { step } => {
                 let detail = format!(

@@ -133,10 +133,6 @@ pub(crate) enum Warning<'a> {
         cluster: &'a str,
         is_adopted: bool,
     },
-    #[strum(serialize = "certificate-names-dropped")]
-    ServerCertificateNamesDropped {
-        names: Vec<&'a str>,
-    },
     /// The members of an imported cluster run with different options. Each of `differing_option_lines` has one option
     /// with its value on one server.
     AdoptionOptionsDiffer {
@@ -421,13 +417,6 @@ impl From<Warning<'_>> for Diagnostic {
                 };
                 let summary = format!("The private keys of the CAs of {cluster} are not known");
                 Diagnostic::warning(code, summary, detail).at(CLUSTER.certificate_authorities())
-            }
-            Warning::ServerCertificateNamesDropped { names } => {
-                let detail = format!(
-                    "The certificates that the members present to clients have names that the new certificates get only from `tls.extra_names`. \
-                     Unless no client uses these names, add this line to `tls` of the etcd_cluster before you apply:\n\n  extra_names = {names:?}"
-                );
-                Diagnostic::warning(code, "New certificates may lack some names of members", detail)
             }
             Warning::AdoptionOptionsDiffer { differing_option_lines } => {
                 let detail = format!(

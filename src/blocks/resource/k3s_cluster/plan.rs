@@ -145,7 +145,7 @@ impl K3sClusterResource {
     async fn check_quorum(&self, session: &ClusterSession, prior: &Value, planned: &Value) -> Diagnostics {
         let down_members = Box::pin(etcd_member_checks::query_members_down(&self.connections, prior));
         let mut diagnostics =
-            machine_replacement::check_replacements_keep_quorum(session, prior, planned, down_members).await;
+            machine_replacement::check_replacements_keep_quorum(session, prior, planned, false, down_members).await;
         diagnostics.extend(cluster_shrink_warnings::warn_if_cluster_shrinks_before_joins(prior, planned));
         diagnostics
     }

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::refusals::MemberBlockRefusal;
 use super::{MemberResource, REFRESH_TIMEOUT, drift};
-use crate::backend::etcd::member::derived_settings::{METRICS_URLS_OPTION, default_data_dir};
+use crate::backend::etcd::member::derived_settings::METRICS_URLS_OPTION;
 use crate::backend::etcd::member::parts::configuration::client_listen_addresses;
 use crate::backend::etcd::member::parts::pre_adoption_service::data_dir_after_adopted_member;
 use crate::config::model::cluster::topology_of_cluster_argument;
@@ -20,7 +20,7 @@ use crate::etcd::layout::OS_PACKAGE_DATA_DIR;
 use crate::etcd::other_installation::OtherInstallation;
 use crate::fleet::members::pre_adoption_service::{self, ObservedPreAdoptionService};
 use crate::host::Host;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::{Value, from_value};
 use warnings::Warning;
 
@@ -46,7 +46,10 @@ impl MemberResource {
         };
         if needs_data_dir {
             if let Ok(data_dir) = data_dir_after_adopted_member(&host, cluster_name).await {
-                planned.set(MEMBER.data_dir(), data_dir.unwrap_or_else(|| default_data_dir(cluster_name)));
+                planned.set(
+                    MEMBER.data_dir(),
+                    data_dir.map_or_else(|| super::plan::default_data_dir(planned), Value::from),
+                );
             }
             return Diagnostics::new();
         }
@@ -190,7 +193,10 @@ fn check_new_plaintext_listeners(
     let client_listener = (server.private_address, server.client_port).into();
     let listeners = [opens_peer_port.then_some(peer_listener), opens_client_port.then_some(client_listener)];
     let listeners = listeners.into_iter().flatten().collect();
-    Some(Warning::AdoptionOpensPorts { server: name, listeners }.into())
+    let was_local =
+        old_member.listen_client_urls.iter().all(|url| url.ip_address().is_none_or(|address| address.is_loopback()));
+    let severity = if opens_client_port && was_local { Severity::Error } else { Severity::Warning };
+    Some(Warning::AdoptionOpensPorts { server: name, listeners, severity }.into())
 }
 
 /// A warning about the addresses on which the old service listens for clients, and the adopted member will not.

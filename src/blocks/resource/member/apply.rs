@@ -165,6 +165,8 @@ impl<'a> DecodedApplyRequest<'a> {
             connections: self.request.connections,
             decoded: decoded_member,
             ca_keys,
+            uses_default_data_dir: self.request.config.get(MEMBER.data_dir()).is_null()
+                && !drift::is_adoption_pending(prior),
             certificate_ledger: &self.certificate_ledger,
             plan_changes_tls_revoked: revocation_list::changes_tls_revoked(prior, planned),
             verify_peer_connections: self.must_verify_peer_connections(),

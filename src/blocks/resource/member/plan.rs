@@ -7,7 +7,6 @@ use super::schema::{self, MemberModel};
 use super::warnings::{Warning, version_warning_to_diagnostic};
 use super::{drift, etcd_3_4, metrics};
 use crate::backend::etcd::member::DecodedMember;
-use crate::backend::etcd::member::derived_settings::default_data_dir;
 use crate::backend::etcd::member::parts::certificates::leaf_requests_with_issuers;
 use crate::backend::etcd::member::parts::configuration::render_configs;
 use crate::config::field::Field;
@@ -18,7 +17,7 @@ use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::{ClusterName, ServerName, Topology};
 use crate::etcd::config::needs_restart;
-use crate::etcd::layout::Layout;
+use crate::etcd::layout::{Layout, data_dir_in_package_dir};
 use crate::etcd::release::{Arch, built_in_checksum};
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -103,11 +102,18 @@ fn mark_changing_results_unknown(prior: &Value, planned: &mut Value) {
 
 /// Gives a member the default data directory, if nothing has chosen another one.
 pub(super) fn set_default_data_dir(config: &Value, planned: &mut Value) {
-    if let Some(cluster) = planned.known(MEMBER.cluster().name())
-        && config.get(MEMBER.data_dir()).is_null()
-        && planned.get(MEMBER.data_dir()).is_unknown()
-    {
-        planned.set(MEMBER.data_dir(), default_data_dir(cluster));
+    if config.get(MEMBER.data_dir()).is_null() && planned.get(MEMBER.data_dir()).is_unknown() {
+        planned.set(MEMBER.data_dir(), default_data_dir(planned));
+    }
+}
+
+/// The cluster's `default_data_dir`. A `cluster` argument without it can't say that its servers are new.
+pub(super) fn default_data_dir(block: &Value) -> Value {
+    match block.get(MEMBER.cluster().default_data_dir()) {
+        Value::Null => {
+            block.known(MEMBER.cluster().name()).map_or(Value::Unknown, |name| data_dir_in_package_dir(name).into())
+        }
+        dir => dir.clone(),
     }
 }
 
@@ -264,8 +270,9 @@ fn is_same_version(one: &Value, other: &Value) -> bool {
 ///
 /// If `data_dir` is not a valid data directory.
 pub(super) fn member_file_layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Diagnostic> {
-    let data_dir = block.known(MEMBER.data_dir());
-    Layout::new(cluster, data_dir).map_err(|error| schema::data_dir_error(block, &error))
+    let default = default_data_dir(block);
+    Layout::new(cluster, block.known(MEMBER.data_dir()).or(default.as_str()))
+        .map_err(|error| schema::data_dir_error(&error))
 }
 
 /// Whether the member's server may be a different machine after this plan, on which the member would have to join
@@ -294,6 +301,7 @@ pub(super) fn only_peer_settings_change(prior: &Value, planned: &Value) -> bool 
             CLUSTER.leader_networks().attribute_name(),
             CLUSTER.close_silent_connections().attribute_name(),
             CLUSTER.snapshot_series().attribute_name(),
+            CLUSTER.default_data_dir().attribute_name(),
         ];
         let mut others = attributes.filter(|(attribute, _)| !may_wait.contains(&attribute.as_str()));
         others.all(|(attribute, value)| before.entry(attribute) == value)

@@ -1,7 +1,7 @@
 //! The schema of a member, and the validation of its configuration.
 
 use super::{metrics, snapshots};
-use crate::backend::etcd::member::derived_settings::{default_data_dir, parse_renewal_window};
+use crate::backend::etcd::member::derived_settings::parse_renewal_window;
 use crate::config::field::Field;
 use crate::config::model::cluster;
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
@@ -49,15 +49,15 @@ pub fn validate(config: &Value) -> Diagnostics {
     metrics::validate(config, &mut diagnostics);
     snapshots::validate(config, &mut diagnostics);
     if let Some(Err(error)) = config.known(MEMBER.data_dir()).map(parse_data_dir) {
-        diagnostics.push(data_dir_error(config, &error));
+        diagnostics.push(data_dir_error(&error));
     }
     diagnostics
 }
 
-pub(super) fn data_dir_error(block: &Value, error: &PathError) -> Diagnostic {
-    let default = default_data_dir(block.known(MEMBER.cluster().name()).unwrap_or("<cluster>"));
-    let detail =
-        format!("{error}. Choose a directory such as \"/srv/etcd\", or leave `data_dir` out to get {default}.");
+pub(super) fn data_dir_error(error: &PathError) -> Diagnostic {
+    let detail = format!(
+        "{error}. Choose a directory such as \"/srv/etcd\", or leave `data_dir` out to get the cluster's default."
+    );
     Diagnostic::error("Invalid data directory", detail).at(MEMBER.data_dir())
 }
 

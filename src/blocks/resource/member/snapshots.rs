@@ -18,10 +18,10 @@ pub(crate) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     let snapshots = config.get(MEMBER.snapshots());
 
     validate_bucket(snapshots.get(SCHEDULED.s3()), &MEMBER.snapshots().s3().to_path(), diagnostics);
-    // The default data directory depends on the cluster's name.
     let name = config.known(MEMBER.cluster().name());
     let cluster = name.and_then(|name| ClusterName::parse(name).ok());
-    let data_dir = config.get(MEMBER.data_dir());
+    let default = super::plan::default_data_dir(config);
+    let data_dir = Some(config.get(MEMBER.data_dir())).filter(|dir| !dir.is_null()).unwrap_or(&default);
     let layout =
         cluster.filter(|_| !data_dir.is_unknown()).and_then(|cluster| Layout::new(&cluster, data_dir.as_str()).ok());
     if let (Some(layout), Some(directory)) = (layout, snapshots.known(SCHEDULED.directory()))

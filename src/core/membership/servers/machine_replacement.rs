@@ -26,6 +26,12 @@ pub struct UnavailableServers {
     pub with_member_down: BTreeSet<String>,
 }
 
+impl UnavailableServers {
+    pub fn contains(&self, server: &str) -> bool {
+        [&self.without_data, &self.unreachable, &self.with_member_down].iter().any(|servers| servers.contains(server))
+    }
+}
+
 /// Describes a plan whose machine replacements may leave too few members for a quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MachineReplacementQuorumRisk {

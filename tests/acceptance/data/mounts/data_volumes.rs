@@ -240,9 +240,13 @@ fn empty_permits_are_reissued_only_before_the_bootstrap() -> Result<()> {
     assert_one_cluster(&lab, &["a1"])?;
 
     // The guard would take any file of that name for a permit, so the service must stay stopped.
-    let lose = format!("systemctl stop etcd-main; rm -r /var/lib/etcd/main/member; {cut} {CONFIG_DIR}/founded");
+    let lose = format!("systemctl stop etcd-main; rm -r /var/lib/etcd-members/main/member; {cut} {CONFIG_DIR}/founded");
     run_on(&lab, "a1", &lose)?;
     terraform.apply_expecting_failure()?;
-    run_on(&lab, "a1", &format!("test ! -s {CONFIG_DIR}/founding-permit && test ! -e /var/lib/etcd/main/member"))
-        .map(drop)
+    run_on(
+        &lab,
+        "a1",
+        &format!("test ! -s {CONFIG_DIR}/founding-permit && test ! -e /var/lib/etcd-members/main/member"),
+    )
+    .map(drop)
 }

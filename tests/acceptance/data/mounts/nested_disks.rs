@@ -11,7 +11,7 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const WAL_DIR: &str = "/var/lib/etcd/main/member/wal";
+const WAL_DIR: &str = "/var/lib/etcd-members/main/member/wal";
 
 fn move_wal_to_own_disk(lab: &Lab, host: &str) -> Result<()> {
     let script = format!(
@@ -100,15 +100,15 @@ struct FrozenDisk<'a>(&'a Lab);
 impl<'a> FrozenDisk<'a> {
     fn new(lab: &'a Lab) -> Result<Self> {
         // The timer thaws the disk if the test is killed.
-        let script = "findmnt -no SOURCE /var/lib/etcd | grep /dev/loop && systemd-run --on-active=400 fsfreeze -u /var/lib/etcd &&
-            fsfreeze -f /var/lib/etcd";
+        let script = "findmnt -no SOURCE /var/lib/etcd-members | grep /dev/loop && systemd-run --on-active=400 fsfreeze -u /var/lib/etcd-members &&
+            fsfreeze -f /var/lib/etcd-members";
         run_on(lab, "c1", script).map(|_| Self(lab))
     }
 }
 
 impl Drop for FrozenDisk<'_> {
     fn drop(&mut self) {
-        run_on(self.0, "c1", "fsfreeze -u /var/lib/etcd").ok();
+        run_on(self.0, "c1", "fsfreeze -u /var/lib/etcd-members").ok();
     }
 }
 
@@ -116,7 +116,7 @@ impl Drop for FrozenDisk<'_> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_removal_of_a_server_whose_disk_hangs_keeps_its_timeout() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("hangs")).only_hosts(&HOSTS).start()?;
-    lab.mount_slow_disk("c1", "/var/lib/etcd", 10_000)?;
+    lab.mount_slow_disk("c1", "/var/lib/etcd-members", 10_000)?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let of = |hosts: &[&str]| -> Result<String> {
         Ok(Configuration::new(&lab, hosts, TESTED_ETCD_VERSION)?

@@ -15,7 +15,7 @@ use crate::takeover::plain::{PlainSetup, adoption_config, create_plain_cluster, 
 
 const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const DATA_DIR: &str = "/var/lib/etcd/main";
+const DATA_DIR: &str = "/var/lib/etcd-members/main";
 const UNIT_FILE: &str = "/etc/systemd/system/etcd-main.service";
 /// The C source of the attacker's program, which deletes its own file and waits. If it is queried for its version, it
 /// records the user that it runs as.
@@ -25,7 +25,7 @@ const ATTACKER_PROGRAM_C: &str = r#"
 #include <unistd.h>
 int main(int count, char **words) {
   if (count > 1 && !strcmp(words[1], "--version")) {
-    FILE *ran = fopen("/var/lib/etcd/main/ran", "a");
+    FILE *ran = fopen("/var/lib/etcd-members/main/ran", "a");
     if (ran) { fprintf(ran, "%d\n", geteuid()); fclose(ran); }
     puts("etcd Version: 3.6.16");
     return 0;

@@ -53,7 +53,7 @@ fn a_binary_that_others_can_change_is_refused() -> Result<()> {
     let refused = |words: &[&str]| -> Result<()> {
         let errors = terraform.apply_errors()?;
         ErrorDiagnostic::assert_on_attribute(&errors, "etcd_member.this[\"a1\"]", "binary", words)?;
-        let there = lab.exec("a1", "ls -d /var/lib/etcd/main/member /etc/systemd/system/etcd-main.service 2>/dev/null; id etcd-main 2>/dev/null")?;
+        let there = lab.exec("a1", "ls -d /var/lib/etcd-members/main/member /etc/systemd/system/etcd-main.service 2>/dev/null; id etcd-main 2>/dev/null")?;
         ensure!(there.stdout.is_empty(), "{}", there.stdout);
         Ok(())
     };

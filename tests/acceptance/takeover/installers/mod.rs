@@ -112,8 +112,7 @@ fn a_cluster_of_etcdadm_is_adopted() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn clusters_of_the_hard_way_are_adopted() -> Result<()> {
     check_single_member_adoption(&HARD_WAY_WITH_TLS, &[], 0)?;
-    check_single_member_adoption(&HARD_WAY, &["adoption-opens-peer-port"], 0)?
-        .expect_warning("adoption-opens-ports", &["10.0.0.11:2380 and 10.0.0.11:2379"])?
+    check_single_member_adoption(&HARD_WAY, &["adoption-opens-peer-port", "adoption-opens-ports"], 0)?
         .expect_warning("advertised-kind-changes", &["http://127.0.0.1:2379"])
         .map(drop)
 }

@@ -149,15 +149,13 @@ impl<'a> AdoptingUser<'a> {
         loop {
             self.write_with_imports()?;
             let output = self.terraform.run_with_codes("plan", &[])?;
-            if output.warning_codes.contains("certificate-names-dropped") {
-                let tls = format!("{{ extra_names = {} }}", advised_value(&output, "extra_names")?);
-                self.configuration.cluster.insert("tls".to_owned(), tls);
-            }
             if output.output.success() {
                 return Ok(output);
             }
             ensure!(self.refusal_codes.len() < 2, "a third plan was refused: {output}");
-            self.refusal_codes.push(Vec::from_iter(output.error_codes.iter().cloned()).join(" "));
+            let of_members =
+                Vec::from_iter(output.error_codes.iter().filter(|code| *code != "certificate-names-dropped").cloned());
+            self.refusal_codes.extend((!of_members.is_empty()).then(|| of_members.join(" ")));
             for code in &output.error_codes {
                 self.follow_advice(code, &output)?;
                 self.assert_old_client_works().with_context(|| format!("after the advice of {code}"))?;
@@ -169,6 +167,15 @@ impl<'a> AdoptingUser<'a> {
         match code {
             "adoption-options-lost" => {
                 self.configuration.member.insert("config".to_owned(), advised_value(output, "config")?);
+            }
+            "certificate-names-dropped" => {
+                let tls = format!("{{ extra_names = {} }}", advised_value(output, "extra_names")?);
+                ensure!(self.configuration.cluster.insert("tls".to_owned(), tls.clone()) != Some(tls), "{output}");
+            }
+            "adoption-opens-ports" => {
+                ensure!(output.flat_text().contains("10.0.0.11:2380 and 10.0.0.11:2379"), "{output}");
+                self.configuration =
+                    self.configuration.clone().with_provider("accepted_warnings", format!("[{code:?}]"));
             }
             "adoption-opens-peer-port" => {
                 ensure!(advised_value(output, "ssh")?.starts_with("{ host = \"203.0.113."), "{output}");

@@ -13,6 +13,7 @@ use crate::backend::etcd::member::{DecodedMember, binary, permissions};
 use crate::core::membership::member::MemberServiceState;
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::etcd::certificates::ExpiringSerials;
+use crate::etcd::layout::other_default_data_dir;
 use crate::host::{Script, server_text_sanitizing};
 
 /// The server's desired state, and its differences from the observed state.
@@ -59,6 +60,12 @@ impl MemberApplyContext<'_> {
         hosts: &[String],
     ) -> Result<InstallPlan, MemberApplyError> {
         let DecodedMember { member, layout, version, .. } = self.decoded;
+        let planned = layout.data_dir().to_string();
+        if let Some(prepared) =
+            other_default_data_dir(&member.cluster.name, &planned).filter(|_| observed.data.is_prepared_for_other_dir)
+        {
+            return Err(MemberApplyError::DiskAtOtherPlace { server: member.server.clone(), prepared, planned });
+        }
         self.check_directory_access(observed)?;
         binary::check_binary_is_safe_to_run(member, version, observed)?;
         let rendered_etcd_config = configuration::render_configs(self.decoded)?.for_normal_start;

@@ -23,6 +23,8 @@ pub(crate) struct ObservedData {
     pub inner_mount: Option<String>,
     /// The data directory that the installed files name, if it is not the desired one and has member data.
     pub previous_dir: Option<String>,
+    /// Whether the server has a disk or data for the other default data directory, and none for the desired one.
+    pub is_prepared_for_other_dir: bool,
     /// Read only with `ObserveOptions::read_raft_snapshot`.
     pub raft_snapshots: Option<ObservedSnapshots>,
 }
@@ -53,6 +55,7 @@ impl ObservedData {
             missing_mount: missing_mount::reported_missing_mount_point(output),
             inner_mount: mounts::mount_point_inside_data(output),
             previous_dir: text("elsewhere"),
+            is_prepared_for_other_dir: output.value("prepared-data").is_some(),
             raft_snapshots: raft_snapshot::reported_snapshots(output),
         }
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::data_dir_apart_from_other_installs;
-use crate::plugin::diagnostics::Diagnostic;
+use crate::plugin::diagnostics::{Diagnostic, Severity};
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]
@@ -19,6 +19,8 @@ pub(crate) enum Warning<'a> {
     AdoptionOpensPorts {
         server: &'a str,
         listeners: Vec<SocketAddr>,
+        /// An error if only programs on the server could reach the data so far.
+        severity: Severity,
     },
     /// The member's data is within a directory of another etcd installation. `data_is_already_in_dir` is true if the
     /// member already runs with that data directory, and false before its adoption.
@@ -59,14 +61,15 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("The adoption drops options of the member on {server}"), detail)
                     .at(MEMBER.config())
             }
-            Warning::AdoptionOpensPorts { server, listeners } => {
+            Warning::AdoptionOpensPorts { server, listeners, severity } => {
                 let detail = format!(
                     "After the adoption, the member on server {server} also listens on {}, without TLS. Anyone who can reach such a port can read \
                      and change all data. Before you apply, have a firewall close the ports to all but the cluster's servers and clients.",
                     format_addresses(&listeners)
                 );
-                Diagnostic::warning(code, format!("The adoption opens ports of the member on {server}"), detail)
-                    .at(MEMBER.server())
+                let warning =
+                    Diagnostic::warning(code, format!("The adoption opens ports of the member on {server}"), detail);
+                Diagnostic { severity, ..warning }.at(MEMBER.server())
             }
             Warning::DataInOtherInstallationDir {
                 server,
