@@ -45,10 +45,12 @@ pub fn normalize_whitespace(text: &str) -> String {
     Vec::from_iter(lines.flatten()).join("\n")
 }
 
-/// Whether a line goes on after the `END` marker of a PEM block.
+/// The part of a text that precedes the first PEM block whose `END` line goes on. `None` if there is no such block.
 #[must_use]
-pub fn has_text_after_end_marker(text: &str) -> bool {
-    text.lines().any(|line| split_after_end_marker(trim(line)).is_some())
+pub fn text_before_unended_block(text: &str) -> Option<&str> {
+    let line = text.lines().find(|line| split_after_end_marker(trim(line)).is_some())?;
+    let before_end = &text[..text.find(line)?];
+    Some(before_end.rsplit_once("-----BEGIN").map_or("", |(before, _)| before))
 }
 
 fn trim(line: &str) -> &str {
@@ -121,12 +123,12 @@ mod tests {
         for rest in [block, "%", "# root CA\n"] {
             for glue in ["", " ", "\u{feff}"] {
                 let text = format!("{block}{glue}{rest}");
-                assert!(has_text_after_end_marker(&text), "{text}");
+                assert_eq!(text_before_unended_block(&format!("{block}\n{text}")), Some(format!("{block}\n").as_str()));
                 assert_eq!(normalize_whitespace(&text), format!("{block}\n{rest}"));
             }
         }
         for clean in [block.to_owned(), format!("{block}\n"), format!("{block}\n\n{block}\n")] {
-            assert!(!has_text_after_end_marker(&clean));
+            assert_eq!(text_before_unended_block(&clean), None);
             assert_eq!(normalize_whitespace(&clean), clean);
         }
     }

@@ -30,6 +30,9 @@ const ED25519_PKCS8_PREFIX: [u8; 16] =
 pub fn parse_revocation_entry(text: &str) -> Result<Vec<Serial>, String> {
     if text.contains("-----BEGIN") {
         let certificates = parse_certificate_blocks(text).map_err(|error| error.to_string())?;
+        if serials_on_own_lines(text).any(|serial| certificates.iter().all(|one| one.serial != serial)) {
+            return Err("it has a serial number beside a certificate. Give each number an entry of its own".into());
+        }
         let has_leaf = certificates.iter().any(|certificate| !certificate.is_ca);
         let meant =
             certificates.into_iter().enumerate().filter(|(index, one)| if has_leaf { !one.is_ca } else { *index == 0 });
@@ -46,6 +49,15 @@ pub fn parse_revocation_entry(text: &str) -> Result<Vec<Serial>, String> {
     serial.map(|serial| vec![serial]).ok_or_else(|| {
         "it is neither a certificate in PEM form nor a serial number of up to 40 hexadecimal digits".into()
     })
+}
+
+/// The lines outside of PEM blocks that are only a number. What `openssl x509 -text` prints has colons.
+fn serials_on_own_lines(text: &str) -> impl Iterator<Item = Serial> {
+    let outside = text.split("-----BEGIN").enumerate().map(|(index, part)| match index {
+        0 => part,
+        _ => part.rsplit_once("-----").map_or("", |(_, after_block)| after_block),
+    });
+    outside.flat_map(str::lines).filter_map(|line| Serial::from_hex(line.trim().trim_start_matches("serial=")))
 }
 
 /// The numbers in a member's list, by why they are there. The list tells them apart by a reason code, since only a change
@@ -150,6 +162,10 @@ mod tests {
         let entry = [&one.cert_pem, one.key_pem.expose(), ca.cert_pem().trim_end(), &two.cert_pem].concat();
         let expected = [one, two].map(|leaf| parse(&leaf.cert_pem).unwrap().serial);
         assert_eq!(parse_revocation_entry(&entry).unwrap(), expected);
+        assert!(parse_revocation_entry(&format!("serial={}\n    5b:2c:\n{entry}", expected[0])).is_ok());
+        for beside in [format!("{entry}5B2CEB87\n"), format!("5B2CEB87\n{entry}")] {
+            assert!(parse_revocation_entry(&beside).unwrap_err().contains("entry of its own"));
+        }
         assert_eq!(parse_revocation_entry(ca.cert_pem()).unwrap(), [parse(ca.cert_pem()).unwrap().serial]);
     }
 

@@ -169,7 +169,7 @@ impl Revocation {
         let reason = |(server, effect): (&String, &RevocationOnServer)| match effect {
             RevocationOnServer::Enforced | RevocationOnServer::NoMember => None,
             RevocationOnServer::AwaitsRestart => Some(format!(
-                "- {server}: its member runs without a revocation list. Run `terraform apply`, which restarts it with one."
+                "- {server}: its member runs without a revocation list. Run `terraform apply` while all servers are up, which restarts it with one."
             )),
             RevocationOnServer::IgnoredByGrpc => Some(format!(
                 "- {server}: with `listen-client-http-urls`, its etcd ignores the list for gRPC. Remove that option, or upgrade to 3.5.32, 3.6.13 or later."

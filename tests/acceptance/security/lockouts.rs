@@ -51,3 +51,25 @@ fn a_rotation_waits_for_a_value_that_the_cluster_never_had() -> Result<()> {
     ensure!(!old.works_on(&lab, "a1")? && Held::of_client(&terraform, "app")?.works_on(&lab, "a1")?);
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn members_that_dropped_a_ca_with_text_after_its_end_are_repaired() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = LabSpec::standard(&lab_prefix("ca-unended")).only_hosts(&hosts).start()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let text = Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?
+        .with_member("timeouts", r#"{ create = "1m", update = "1m" }"#)
+        .render();
+    terraform.converge(&text)?;
+    // The second time is like a bootstrap that failed.
+    for (ca, has_state) in [("peer", true), ("client", false)] {
+        let damage = format!("sed -i '$s/$/%/' /etc/etcd/main/pki/{ca}-ca.crt; systemctl restart --no-block etcd-main");
+        hosts.iter().try_for_each(|host| run_on(&lab, host, &damage).map(drop))?;
+        if !has_state {
+            terraform.run(&["state", "rm", "etcd_member.this"])?.ok()?;
+        }
+        terraform.converge(&text).context(ca)?;
+    }
+    Ok(())
+}

@@ -7,7 +7,7 @@ use super::stolen::accepts_certificates_in;
 use crate::disasters::rollback::{rollback_hcl, save_snapshot};
 use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::etcd_version::TESTED_ETCD_VERSION;
-use crate::harness::observe::{assert_one_cluster, eventually, member_start_times, run_on};
+use crate::harness::observe::{assert_one_cluster, eventually, member_start_times, run_etcdctl, run_on};
 use crate::harness::reinstall::{HostKey, reinstall};
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
@@ -78,7 +78,8 @@ fn what_was_removed_stays_refused_through_an_absence_a_rollback_and_a_replacemen
     assert_access(&lab, &four[..3], &[&staying], &[&gone, &dead])?;
 
     lab.power_on("b2")?;
-    crate::harness::observe::wait_until("b2 serves", std::time::Duration::from_secs(40), || staying.works_on(&lab, "b2")).with_context(|| format!("{:?}", lab.exec("b2", "curl -sSfk --cert /root/held.pem https://127.0.0.1:2379/version; systemctl status etcd-main; journalctl -b -u etcd-main | tail -n 20 | cut -c1-400")))?;
+    // A member that is far behind an idle cluster serves only after the next entry.
+    eventually("b2 serves", || Ok(run_etcdctl(&lab, "a1", "put awake yes").is_ok() && staying.works_on(&lab, "b2")?))?;
     let started = member_start_times(&lab, &four)?;
     ensure!(terraform.apply()?.contains(&number), "the plan does not name the number");
     terraform.assert_empty_plan()?;

@@ -16,7 +16,7 @@ use crate::config::model::cluster::CaModel;
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, TLS};
 use crate::core::topology::ClusterName;
 use crate::etcd::certificates::{Ca, CaPurpose, are_all_expired};
-use crate::input::{has_text_after_end_marker, normalize_whitespace};
+use crate::input::{normalize_whitespace, text_before_unended_block};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value, to_value};
 
@@ -233,9 +233,9 @@ pub(super) fn repair_damaged_ca_pems_in_state(state: &mut Value) {
         let mut cas = state.get(CLUSTER.certificate_authorities()).clone();
         let mut ca = cas.get(kind).clone();
         for field in [CA.certificate(), CA.trusted(), CA.next_certificate()] {
-            let damaged_pem = ca
-                .known(field)
-                .filter(|pem| pem.contains("-\u{fffd}") || pem.contains("\u{fffd}-") || has_text_after_end_marker(pem));
+            let damaged_pem = ca.known(field).filter(|pem| {
+                pem.contains("-\u{fffd}") || pem.contains("\u{fffd}-") || text_before_unended_block(pem).is_some()
+            });
             if let Some(repaired_pem) = damaged_pem.map(normalize_whitespace) {
                 ca.set(field, repaired_pem);
             }

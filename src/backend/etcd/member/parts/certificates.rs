@@ -24,10 +24,11 @@ use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::{Domain, PeerAddressError, Topology};
 use crate::etcd::certificates::{
     CertificateError, ETCD_ROOT_USER, ExpiringSerials, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, are_all_expired, parse,
-    renewal_reason, was_issued_for_other_lifetime,
+    renewal_reason, share_a_certificate, was_issued_for_other_lifetime,
 };
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
+use crate::input::text_before_unended_block;
 
 /// Each certificate of a member: its key in `certificate_serials`, and its file name without extension.
 pub(crate) const CERTIFICATE_FILE_STEMS: [(&str, &str); 4] = [
@@ -114,10 +115,14 @@ pub(crate) fn issue_certificates(
     };
     let now = clock::now();
     let mut certificates = CertificateFiles::default();
-    for (file, certificate) in ca_file_stems_and_pems(cas) {
+    for ((file, certificate), ca) in ca_file_stems_and_pems(cas).into_iter().zip([&cas.peer, &cas.client]) {
         let before = observed.certificate_pems_by_name.get(file);
         let replaced = before.filter(|before| before.as_str() != certificate);
-        certificates.replaces_expired_ca |= replaced.is_some_and(|before| are_all_expired(before, now));
+        // etcd drops a block whose `END` line goes on, and then trusts as little as with an expired CA.
+        let is_dropped =
+            |before| text_before_unended_block(before).is_some_and(|read| !share_a_certificate(read, &ca.certificate));
+        certificates.replaces_expired_ca |=
+            replaced.is_some_and(|before| are_all_expired(before, now) || is_dropped(before));
         certificates.files.push(pki_file(layout, &format!("{file}.crt"), file_kinds::CA_CERTIFICATE, certificate));
     }
     for leaf in desired_leaf_certificates(member, topology, version, hosts)? {
