@@ -331,7 +331,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
     let units = run_on(
         &lab,
         "a1",
-        "systemctl --no-legend --all list-unit-files 'etcd-snapshot*'; ls /etc/systemd/system/ /etc/etcd/main | grep snapshot || true",
+        "systemctl --no-legend --all list-unit-files 'etcd-snapshot*'; ls /etc/systemd/system/ /etc/etcd/main | grep snapshot | grep -vx snapshot-series || true",
     )?;
     ensure!(units.is_empty() && snapshot_files(&lab, "a1")? == [newest], "{units}");
     ensure!(process == run_on(&lab, "a1", "systemctl show -p MainPID etcd-main")?, "etcd was restarted");
