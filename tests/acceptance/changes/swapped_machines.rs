@@ -56,7 +56,7 @@ fn a_clone_is_cleaned_up_and_the_original_stays() -> Result<()> {
     let hosts = ["a1", "a2"];
     let lab = LabSpec::standard(&lab_prefix("clone")).with_public_interfaces(&hosts).only_hosts(&hosts).start()?;
     let terraform = ClusterFixture::bootstrap(&lab, &["a1"])?.terraform;
-    let files = run_on(&lab, "a1", "tar -C / -cz etc/etcd var/lib/etcd | base64")?;
+    let files = run_on(&lab, "a1", "tar -C / -cz etc/etcd var/lib/etcd-members | base64")?;
     lab.write_file("a2", "/root/clone", files.as_bytes())?;
     run_on(&lab, "a2", "base64 -d /root/clone | tar -C / -xz")?;
     let both = Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?;

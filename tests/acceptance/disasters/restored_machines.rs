@@ -15,7 +15,7 @@ use crate::messages::advice::advised_cleanup;
 const GUIDE_PATH: &str = "docs/guides/restored-machines.md";
 const GUIDE: &str = "\"Machines restored from backups\"";
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-const FILES: &str = "etc/etcd/main var/lib/etcd/main";
+const FILES: &str = "etc/etcd/main var/lib/etcd-members/main";
 
 fn start(name: &str) -> Result<(Lab, Configuration)> {
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&HOSTS).start()?;

@@ -7,7 +7,7 @@ use crate::config::field::Field;
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, SCHEDULED};
 use crate::core::topology::ClusterName;
-use crate::etcd::layout::Layout;
+use crate::etcd::layout::{Layout, data_dir_apart_from_other_installs, data_dir_in_package_dir};
 use crate::etcd::scheduled_snapshots;
 use crate::host::Secret;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -20,12 +20,19 @@ pub(crate) fn validate(config: &Value, diagnostics: &mut Diagnostics) {
     validate_bucket(snapshots.get(SCHEDULED.s3()), &MEMBER.snapshots().s3().to_path(), diagnostics);
     let name = config.known(MEMBER.cluster().name());
     let cluster = name.and_then(|name| ClusterName::parse(name).ok());
-    let default = super::plan::default_data_dir(config);
-    let data_dir = Some(config.get(MEMBER.data_dir())).filter(|dir| !dir.is_null()).unwrap_or(&default);
-    let layout =
-        cluster.filter(|_| !data_dir.is_unknown()).and_then(|cluster| Layout::new(&cluster, data_dir.as_str()).ok());
-    if let (Some(layout), Some(directory)) = (layout, snapshots.known(SCHEDULED.directory()))
-        && let Err(error) = scheduled_snapshots::validate_directory(&layout, directory)
+    let data_dirs = match (config.get(MEMBER.data_dir()), config.known(MEMBER.cluster().default_data_dir())) {
+        (Value::String(dir), _) => vec![dir.clone()],
+        (Value::Null, Some(dir)) => vec![dir.to_owned()],
+        // A new cluster has not chosen yet.
+        (Value::Null, None) => Vec::from_iter(
+            name.iter().flat_map(|name| [data_dir_apart_from_other_installs(name), data_dir_in_package_dir(name)]),
+        ),
+        _ => Vec::new(),
+    };
+    let mut layouts = data_dirs.iter().filter_map(|dir| Layout::new(cluster.as_ref()?, Some(dir)).ok());
+    if let Some(directory) = snapshots.known(SCHEDULED.directory())
+        && let Some(error) =
+            layouts.find_map(|layout| scheduled_snapshots::validate_directory(&layout, directory).err())
     {
         diagnostics.push(
             Diagnostic::error("Invalid directory for snapshots", error.to_string()).at(MEMBER.snapshots().directory()),

@@ -64,7 +64,6 @@ fn keys_in_etcd(lab: &etcd_lab::Lab) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
 fn assert_value_is_exact(text: &Value, base64: &Value, bytes: &[u8]) -> Result<()> {
     let read = text.as_str().map_or_else(|| decode_base64(base64), |text| Ok(text.into()))?;
     ensure!(read == bytes, "{} came back as {text} and {base64}", bytes.escape_ascii());
-    ensure!(text.is_string() || !TEXT_VALUES.iter().any(|one| one.as_bytes() == bytes), "no text: {base64}");
     ensure!(text.is_null() || !BASE64_ONLY_VALUES.contains(&bytes), "as text: {text}");
     Ok(())
 }
@@ -149,7 +148,9 @@ fn any_name_and_value_comes_back_exactly() -> Result<()> {
     for (at, name) in names.iter().enumerate() {
         let (text, base64) = (read[at][0].get(name).context("a name was altered")?, &read[at][1][name]);
         assert_value_is_exact(text, base64, &third[name.as_bytes()]).context("the data source")?;
-        ensure!(decode_base64(base64)? == third[name.as_bytes()]);
+        let bytes = &third[name.as_bytes()];
+        ensure!(decode_base64(base64)? == *bytes);
+        ensure!(text.is_string() || !TEXT_VALUES.iter().any(|one| one.as_bytes() == bytes), "no text: {base64}");
     }
     ensure!(keys_in_etcd(&lab)? == third, "an update wrote to etcd");
     Ok(())

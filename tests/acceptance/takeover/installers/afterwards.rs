@@ -61,6 +61,8 @@ fn the_guides_restore_keeps_the_old_client() -> Result<()> {
             name @ "certificate_authorities" => restored.with_provider(name, value),
             name @ "data_dir" => restored.with_member(name, value),
             "tls" => restored.with_cluster("tls", format!("merge({}, {value})", user.configuration.cluster["tls"])),
+            // The installer's etcd is too old to raise the revision.
+            "restore" => restored.with_cluster("restore", format!("merge({value}, {{ bump_revision = 0 }})")),
             name => restored.with_cluster(name, value),
         };
     }
