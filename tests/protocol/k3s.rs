@@ -85,3 +85,17 @@ async fn files_have_plain_names_of_their_own_and_a_limit() {
         assert_eq!(summaries(&said).contains(&"Invalid files"), is_refused, "{name:?} of {size} bytes");
     }
 }
+
+#[tokio::test]
+async fn service_is_the_name_of_one_unit() {
+    let mut client = client_for(provider()).await;
+    let block = blocks().into_iter().find(|block| block.name == "etcd_k3s_cluster").unwrap();
+    let refused =
+        ["k3s.service\nWants=other.service", "a.service b.service", "k3s", ".service", "-k.service", "%n.service"];
+    let taken = ["k3s.service", "rke2-server.service", r"k3s@a\x2db.service", "cluster.target"];
+    for name in refused.into_iter().chain(taken) {
+        let config = minimal_config_with(&block.schema.attributes, &["service"], name);
+        let said = validation_diagnostics(&mut client, &block, &config).await;
+        assert_eq!(summaries(&said).contains(&"Invalid service"), refused.contains(&name), "{name:?}");
+    }
+}

@@ -61,8 +61,9 @@ attributes! {
         /// The ports on which a server translates the public addresses of its own network to private addresses. This is
         /// for routers without hairpin NAT. Default: `[6443]`; RKE2 also needs 9345.
         join_ports: Vec<u16>,
-        /// The systemd service that starts at boot after the member addresses are set up. Default: `k3s.service`.
-        pub service: Option<String> [default("k3s.service")],
+        /// The systemd service that starts at boot after the member addresses are set up: the full name of its
+        /// unit. Default: `k3s.service`.
+        pub service: Option<String> [default("k3s.service"), check(check_service)],
         /// Any string, such as a date. Changing it rotates the keys of the SSH links of `outbound_only` servers.
         pub link_key_rotation: Option<String>,
         /// Whether a small service on each server closes the silent connections of the embedded etcd to its peers, as
@@ -281,6 +282,19 @@ fn check_files(value: &Value) -> Option<Diagnostic> {
     });
     let problems: Vec<String> = problems.collect();
     (!problems.is_empty()).then(|| Diagnostic::error("Invalid files", problems.join("\n")))
+}
+
+/// The name goes into a unit file of root's. systemd ignores a dependency on a name without its type.
+fn check_service(value: &Value) -> Option<Diagnostic> {
+    let name = value.as_str()?;
+    let stem = [".service", ".socket", ".target"].into_iter().find_map(|suffix| name.strip_suffix(suffix));
+    let is_unit_name = name.len() <= 255
+        && stem.is_some_and(|stem| !stem.is_empty() && !stem.starts_with(['-', '@']) && !stem.ends_with('@'))
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || br":-_.@\".contains(&byte));
+    let detail = format!(
+        "{name:?} is not the name of one systemd service. Write the full name, such as \"rke2-server.service\"."
+    );
+    (!is_unit_name).then(|| Diagnostic::error("Invalid service", detail))
 }
 
 fn check_token(value: &Value) -> Option<Diagnostic> {
