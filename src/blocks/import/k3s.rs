@@ -43,6 +43,8 @@ pub(crate) struct ImportedK3sServer {
     server_token: Option<Secret>,
     agent_token: Option<Secret>,
     flannel_uses_private_network: bool,
+    defaults_to_wireguard: bool,
+    defaults_to_secrets_encryption: bool,
     /// The file of k3s options that this provider wrote on the server.
     pub k3s_options_yaml: Option<String>,
     /// The path of the k3s binary that the server starts.
@@ -106,6 +108,8 @@ pub(crate) async fn read_cluster(
             server_token: secret("token"),
             agent_token: secret("agent-token"),
             flannel_uses_private_network: value("private-flannel").is_some(),
+            defaults_to_wireguard: value("wireguard").is_some(),
+            defaults_to_secrets_encryption: value("secrets-encryption").is_some(),
             k3s_options_yaml: output.multiline_value("options").map(str::to_owned),
             binary_path: value("binary"),
             owning_terraform_object: output.value("object").and_then(object_id_for_import),
@@ -152,6 +156,8 @@ fn merge_into_cluster_attributes(
         agent_token_id,
         remote_agents: has_remote_agents(configured_servers, servers).then_some(true),
         private_flannel: servers.values().any(|server| server.flannel_uses_private_network).then_some(true),
+        wireguard: servers.values().any(|server| server.defaults_to_wireguard).then_some(true),
+        secrets_encryption: servers.values().any(|server| server.defaults_to_secrets_encryption).then_some(true),
         name,
         servers: with_pinned_host_keys(
             configured_servers,

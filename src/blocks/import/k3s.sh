@@ -1,6 +1,6 @@
 # Reads a k3s cluster and its k3s back from this server. Changes nothing. Given: cluster. Needs probes.sh.
 etc=/etc/etcd-k3s/$cluster
-for key in id address binary object private-flannel; do
+for key in id address binary object private-flannel wireguard secrets-encryption; do
   if [ -f "$etc/$key" ]; then tell "$key" "$(head -c 4096 "$etc/$key" | head -n 1 | as_planned)"; fi
 done
 tell service "$(unit_precedes "etcd-k3s-$cluster.service")"

@@ -15,7 +15,7 @@ use crate::plugin::schema::Type;
 use crate::plugin::value::Value;
 
 const SSH_PORT: i64 = 22;
-/// flannel's default backend, which a cluster in one network has. Source:
+/// flannel's backend `vxlan`, which a cluster in one network may have. Source:
 /// <https://docs.k3s.io/installation/requirements>.
 const VXLAN_PORT: i64 = 8472;
 /// The address range of pods: k3s' default `cluster-cidr`.

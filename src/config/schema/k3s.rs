@@ -51,13 +51,19 @@ attributes! {
         /// `agent_token`.
         pub agent_token_id: Option<String> [computed],
         /// Whether agents are outside the servers' networks, now or later. If `true`, the servers advertise their
-        /// public addresses and pods use WireGuard, as if the servers were in several networks. A change restarts the
+        /// public addresses and pods use those, as if the servers were in several networks. A change restarts the
         /// servers if they are all in one network. Default: false.
         pub remote_agents: Option<bool>,
         /// Whether the provider sets `flannel-iface` on servers whose default route is not on the private network. Null
         /// for a cluster that was created by a provider version without this attribute. Such a cluster does not get
         /// `flannel-iface`, because its agents would stay on the interface of the default route.
         pub private_flannel: Option<bool> [computed],
+        /// Whether `flannel-backend` defaults to `wireguard-native` even in one network. True for a new cluster. A
+        /// cluster for which it is null has that default only across networks, and gets `true` when it shrinks to one.
+        pub wireguard: Option<bool> [computed],
+        /// Whether `secrets-encryption` defaults to `true`. True for a new cluster without a `datastore`, and never
+        /// changed.
+        pub secrets_encryption: Option<bool> [computed],
         /// The ports on which a server translates the public addresses of its own network to private addresses. This is
         /// for routers without hairpin NAT. Default: `[6443]`; RKE2 also needs 9345.
         join_ports: Vec<u16>,
@@ -231,6 +237,8 @@ fn cluster_argument_attributes() -> Vec<Attribute> {
         K3S_CLUSTER.agent_token_id().described_input_schema("The ID of the cluster's agent token."),
         K3S_CLUSTER.remote_agents().described_input_schema("Whether the cluster has agents in other networks."),
         K3S_CLUSTER.private_flannel().described_input_schema("Whether the provider sets `flannel-iface`."),
+        K3S_CLUSTER.wireguard().described_input_schema("Whether flannel uses WireGuard even in one network."),
+        K3S_CLUSTER.secrets_encryption().described_input_schema("Whether k3s encrypts Secrets by default."),
         K3S_CLUSTER.addresses().described_input_schema("The addresses of the cluster's etcd members."),
         K3S_CLUSTER
             .service()

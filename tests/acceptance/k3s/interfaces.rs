@@ -29,6 +29,7 @@ fn k3s_forms_on_two_interfaces_grows_loses_a_server_and_is_destroyed() -> Result
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_interface_of_flannel_is_the_users_choice_if_there_is_one() -> Result<()> {
     let lab = k3s_lab_with_interfaces("k3s-iface", &["a1"], &["a1"])?;
+    pods::fake_wireguard_failure(&lab, "a1", "nothing")?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let k3s = K3sConfiguration::new(&lab, &["a1"])?.with_pods();
     let named = || run_on(&lab, "a1", "cat /etc/rancher/k3s/config.yaml.d/* | grep flannel-iface || true");

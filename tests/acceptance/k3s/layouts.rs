@@ -14,7 +14,7 @@ struct Layout {
     agents: &'static [&'static str],
 }
 
-/// The layouts that one cluster goes through, in this order, so that its first servers change from VXLAN to WireGuard.
+/// The layouts that one cluster goes through, in this order, so that its first servers change from private to public addresses.
 const LAYOUTS: [Layout; 3] = [
     Layout { name: "one network", servers: &["a1", "a2"], agents: &[] },
     Layout { name: "several networks", servers: &HOSTS, agents: &[] },

@@ -24,6 +24,7 @@ mod data_volumes;
 mod datastore;
 mod dead_bastion;
 mod declared_files;
+mod defaults;
 mod deleted_machines;
 mod drift;
 mod etcd_blocks;

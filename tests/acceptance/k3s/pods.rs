@@ -28,10 +28,11 @@ fn secrets_encryption_is_turned_on_by_the_procedure_of_the_error() -> Result<()>
     const TWO_HOSTS: [&str; 2] = ["a1", "a2"];
     let lab = k3s_lab("k3s-encrypt", &TWO_HOSTS)?;
     let terraform = Terraform::new(&lab, "1.11")?;
-    let plain = K3sConfiguration::new(&lab, &TWO_HOSTS)?;
+    let off = servers::k3s_config_hcl(", \"secrets-encryption\" = \"false\"", "", "");
+    let plain = K3sConfiguration::new(&lab, &TWO_HOSTS)?.with_server("config", off);
     terraform.converge(&plain.render())?;
     let before = k3s_processes(&lab, &TWO_HOSTS)?;
-    let encrypted = plain.with_server("config", servers::k3s_config_hcl(", \"secrets-encryption\" = \"true\"", "", ""));
+    let encrypted = plain.with_server("config", servers::k3s_config_hcl("", "", ""));
     terraform.write_file("main.tf", &encrypted.render())?;
     let commands = ["k3s secrets-encrypt enable", "k3s secrets-encrypt rotate-keys", "restart_triggers"];
     terraform.run_with_codes("apply", &[])?.expect_refusal("k3s-no-encryption-key", &commands)?;
@@ -99,12 +100,12 @@ fn wireguard_is_tested_and_an_exit_after_ready_is_a_failure() -> Result<()> {
 fn no_server_leaves_vxlan_while_one_lacks_wireguard() -> Result<()> {
     let lab = k3s_lab("k3s-half", &["a1", "a2"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let k3s = K3sConfiguration::new(&lab, &["a1", "a2"])?.with_server("config", "{}");
+    let k3s = K3sConfiguration::new(&lab, &["a1", "a2"])?.with_server("config", r#"{ "flannel-backend" = "vxlan" }"#);
     fake_wireguard_failure(&lab, "a1", "nothing")?;
     terraform.converge(&k3s.render())?;
     run_on(&lab, "a2", "ip link show flannel.1 || ip link add flannel.1 type vxlan id 1")?;
     fake_wireguard_failure(&lab, "a2", "etcd-k3s-try")?;
-    terraform.write_file("main.tf", &k3s.with_cluster("remote_agents", "true").render())?;
+    terraform.write_file("main.tf", &k3s.with_pods().render())?;
     terraform.run_with_codes("apply", &[])?.expect_refusal("k3s-no-wireguard", &["a2"])?;
     run_on(&lab, "a1", "! grep -r wireguard /etc/rancher/k3s").map(drop)
 }

@@ -271,7 +271,7 @@ fn destroy_and_assert_clean(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]
     Ok(())
 }
 
-/// A second network changes flannel's backend, which all servers have to share.
+/// A second network changes flannel's addresses, which all servers have to share.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn two_servers_restart_for_the_options_that_a_third_one_needs() -> Result<()> {

@@ -54,9 +54,11 @@ pub(super) async fn write_cluster_files(
         script = decoded.desired_reconnect_service().add_install_or_remove_steps(script);
     }
 
-    // An import reads the first marker, and the guard the second.
+    // The guard reads the last marker, and an import the others.
     for (is_due, marker) in [
         (cluster.private_flannel == Some(true), "private-flannel"),
+        (cluster.wireguard == Some(true), "wireguard"),
+        (cluster.secrets_encryption == Some(true), "secrets-encryption"),
         (parts.write_agent_token_marker, "had-agent-token"),
     ] {
         if is_due {

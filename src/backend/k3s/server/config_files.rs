@@ -19,6 +19,14 @@ impl K3sServerModel {
         disabled.is_none_or(|disabled| disabled != "true")
     }
 
+    /// Whether `config` gives the API server the user's own configuration for encryption.
+    fn has_own_encryption_provider(&self) -> bool {
+        let arguments = self.config.iter().filter_map(|config| config.get("kube-apiserver-arg"));
+        arguments
+            .flat_map(|value| parse_json_array_or_single_value(value))
+            .any(|argument| argument.trim_start_matches('-').starts_with("encryption-provider-config="))
+    }
+
     /// The file with the cluster's agent token. Its name changes with the token, so the options tell which token a
     /// server runs with.
     pub fn agent_token_file(&self) -> Option<String> {
@@ -166,9 +174,15 @@ fn default_options(
     }
     // These options are equal on all servers, whatever their addresses: k3s refuses the join of a server on which they
     // differ.
-    if server.cluster.has_nodes_in_several_networks(topology) {
+    let spans_networks = server.cluster.has_nodes_in_several_networks(topology);
+    if spans_networks {
         set("flannel-external-ip", "true".to_owned());
+    }
+    if spans_networks || server.cluster.wireguard == Some(true) {
         set("flannel-backend", "wireguard-native".to_owned());
+    }
+    if server.cluster.secrets_encryption == Some(true) && !server.has_own_encryption_provider() {
+        set("secrets-encryption", "true".to_owned());
     }
     if let Some(datastore) = &server.cluster.datastore {
         set("datastore-endpoint", datastore.endpoint.clone());

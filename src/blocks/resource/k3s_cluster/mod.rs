@@ -9,6 +9,7 @@ mod etcd_member_checks;
 mod import;
 mod member_addresses;
 mod nft_rule_digests;
+mod option_defaults;
 mod plan;
 mod refresh;
 pub(crate) mod refusals;

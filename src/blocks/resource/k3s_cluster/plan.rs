@@ -5,7 +5,7 @@ use super::refusals::K3sClusterRefusal;
 use super::warnings::Warning;
 use super::{
     K3sClusterResource, agent_token, decode_cluster, decode_model, etcd_member_checks, member_addresses,
-    nft_rule_digests, refusals, server_removal, set_computed_attributes,
+    nft_rule_digests, option_defaults, refusals, server_removal, set_computed_attributes,
 };
 use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::backend::k3s::server_queries::query_versions_and_tokens;
@@ -81,17 +81,15 @@ impl K3sClusterResource {
         }
         diagnostics.extend(agent_token::plan_token_id(prior, planned));
 
-        let private_flannel =
-            if prior.is_null() { Value::Bool(true) } else { prior.get(K3S_CLUSTER.private_flannel()).clone() };
-        planned.set(K3S_CLUSTER.private_flannel(), private_flannel);
-
         // These stay unknown unless the cluster can be decoded.
         for field in [K3S_CLUSTER.addresses(), K3S_CLUSTER.links(), K3S_CLUSTER.rules(), K3S_CLUSTER.urls()] {
             planned.set(field, Value::Unknown);
         }
         diagnostics.append(ssh_links::check_plan_keeps_ssh_access(&self.connections, prior, planned));
         diagnostics.extend(network_names::warn_of_similar_names(planned));
-        let Some(decoded) = decode_cluster(planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
+        let decoded = decode_cluster(planned, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics);
+        option_defaults::plan(prior, planned, decoded.as_ref());
+        let Some(decoded) = decoded else {
             return diagnostics;
         };
 

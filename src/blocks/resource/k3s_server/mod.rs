@@ -75,6 +75,9 @@ fn decode_server(block: &Value, diagnostics: &mut Diagnostics) -> Option<Decoded
     let cluster = block.get(K3S_SERVER.cluster());
     let cluster_path = K3S_SERVER.cluster().to_path();
     let topology = cluster_model::topology(cluster, &cluster_path, diagnostics)?;
+    if [K3S_CLUSTER.wireguard(), K3S_CLUSTER.secrets_encryption()].iter().any(|field| cluster.get(field).is_unknown()) {
+        return None;
+    }
     let address_translation = if cluster_model::has_embedded_etcd(cluster)? {
         let addresses = cluster.get(K3S_CLUSTER.addresses());
         // Single unknown addresses get placeholders here. `plan_computed_attributes` leaves the values that depend

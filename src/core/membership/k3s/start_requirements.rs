@@ -8,7 +8,8 @@ pub enum StartRequirement {
     #[error(
         "has data, and no server that was reached has the key file for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). \
          Each server would generate its own key, and could not read the secrets of the other servers. k3s was not restarted. If a server that was not \
-         reached may have the file, bring it back, and apply again. Otherwise turn the encryption on in four steps:\n\n  1. Run `k3s secrets-encrypt enable` on one server.\n  2. Run `terraform apply` again, which restarts all servers.\n  3. Run \
+         reached may have the file, bring it back, and apply again. To leave the data unencrypted, set \
+         \"secrets-encryption\" = \"false\" in `config` of all servers. Otherwise turn the encryption on in four steps:\n\n  1. Run `k3s secrets-encrypt enable` on one server.\n  2. Run `terraform apply` again, which restarts all servers.\n  3. Run \
          `k3s secrets-encrypt rotate-keys` on one server, and wait until `k3s secrets-encrypt status` shows reencrypt_finished.\n  4. Change \
          `restart_triggers` of the etcd_k3s_servers, and apply.\n\nThis needs k3s v1.33.10, v1.34.6, v1.35.3 or later"
     )]
@@ -16,7 +17,8 @@ pub enum StartRequirement {
     SecretsEncryptionKeyFile,
     #[error(
         "can't create a WireGuard interface, so flannel would make k3s and its etcd exit. k3s was not started or restarted. Run `modprobe wireguard` on \
-         the server, or install a kernel that has WireGuard (Linux 5.6, RHEL 9). Then apply again"
+         the server, or install a kernel that has WireGuard (Linux 5.6, RHEL 9). Then apply again. If all nodes share a private \
+         network that you trust, you can instead set \"flannel-backend\" = \"vxlan\" in `config` of all servers, which does not encrypt"
     )]
     #[strum(serialize = "no-wireguard")]
     WireGuardSupport,

@@ -58,6 +58,33 @@ fn an_import_finds_the_options_that_were_set() {
 }
 
 #[test]
+fn the_stored_defaults_encrypt_unless_config_decides() {
+    let written = |is_stored: bool, config: &[(&str, &str)]| {
+        let (mut server, _) = server_with_config(config);
+        server.cluster.wireguard = is_stored.then_some(true);
+        server.cluster.secrets_encryption = is_stored.then_some(true);
+        let b1 =
+            Value::object([("name", "b1".into()), ("network", "b".into()), ("private_address", "10.0.0.11".into())]);
+        let cluster = Value::object([("name", "main".into()), ("servers", Value::object([("b1", b1)]))]);
+        let one_network = k3s::topology(&cluster, &Path::root(), &mut Diagnostics::new()).unwrap();
+        let text = render_config(&server, &one_network, None).unwrap();
+        let lines = text.lines().filter(|line| line.starts_with("flannel-") || line.starts_with("secrets-"));
+        Vec::from_iter(lines).join(", ").replace('"', "")
+    };
+    let both = "flannel-backend: wireguard-native, secrets-encryption: true";
+    assert_eq!(written(true, &[]), both);
+    assert_eq!(written(false, &[]), "");
+    assert_eq!(
+        written(true, &[("flannel-backend", "vxlan"), ("secrets-encryption", "false")]),
+        "flannel-backend: vxlan, secrets-encryption: false"
+    );
+    for own in ["encryption-provider-config=/etc/e.yaml", r#"["v=1", "--encryption-provider-config=/etc/e.yaml"]"#] {
+        assert_eq!(written(true, &[("kube-apiserver-arg", own)]), "flannel-backend: wireguard-native");
+    }
+    assert_eq!(written(true, &[("kube-apiserver-arg", "encryption-provider-config-automatic-reload=true")]), both);
+}
+
+#[test]
 fn the_k3s_config_file_matches_its_snapshot() {
     let (server, topology) = server_with_config(&[
         ("disable", r#"["traefik","servicelb"]"#),
