@@ -1,6 +1,32 @@
 # Needs host/mounts.sh, installed.sh, move_aside.sh, declared_files.sh and delete_data.sh.
 # pids_of: turns paths below /proc into process IDs.
 pids_of() { sed -n 's|^/proc/\([0-9][0-9]*\)/.*|\1|p'; }
+# first_processes: the first process of each container. Its parent is a shim, and so in no container. A pause process is left out: it holds the
+# namespaces of its pod, and may take the other containers with it.
+first_processes() {
+  shims=$(grep -ls ':/system\.slice/k3s\.service$' /proc/[0-9]*/cgroup | pids_of | tr '\n' '|')
+  {
+    grep -lsE "^PPid:[[:space:]]+(${shims}none)\$" /proc/[0-9]*/status || true
+    grep -ls ':/kubepods[./]' /proc/[0-9]*/cgroup || true
+  } | pids_of | sort -u | while read -r pod; do
+    parent=$(sed -n 's/^PPid:[[:space:]]*//p' "/proc/$pod/status" 2>/dev/null) || continue
+    if grep -qs ':/system\.slice/k3s\.service$' "/proc/$pod/cgroup" || grep -qs ':/kubepods[./]' "/proc/$parent/cgroup"; then continue; fi
+    grep -qsx pause "/proc/$pod/comm" || echo "$pod"
+  done
+}
+process_runs() { grep -qs '^State:[[:space:]]*[^ZX[:space:]]' "/proc/$1/status"; }
+# let_pods_save: asks the containers to end, and gives them the grace period that is Kubernetes' default.
+let_pods_save() {
+  grace_seconds=30
+  asked=$(first_processes)
+  if [ -z "$asked" ]; then return 0; fi
+  # shellcheck disable=SC2086 # a list
+  kill -TERM $asked 2>/dev/null || true
+  grace_end=$(($(cut -d . -f 1 /proc/uptime) + grace_seconds))
+  for pod in $asked; do
+    while process_runs "$pod" && [ "$(cut -d . -f 1 /proc/uptime)" -le $grace_end ]; do sleep 0.1; done
+  done
+}
 # stop_pods: ends the shims, which stay in the service's control group, and the containers, which are their children in other control groups.
 stop_pods() {
   found=$(grep -ls -e ':/system\.slice/k3s\.service$' -e ':/kubepods[./]' /proc/[0-9]*/cgroup | pids_of)
@@ -16,7 +42,7 @@ stop_pods() {
   if [ -n "$doomed_pids" ]; then kill -KILL $doomed_pids 2>/dev/null || true; fi
   pod_waits=0
   for pod in $doomed_pids; do
-    while grep -qs '^State:[[:space:]]*[^ZX[:space:]]' "/proc/$pod/status"; do
+    while process_runs "$pod"; do
       pod_waits=$((pod_waits + 1))
       if [ $pod_waits -gt 300 ]; then
         echo "k3s is stopped, and process $pod of a pod can't be killed. It may be waiting for a volume. No file was removed: reboot the server, and apply again" >&2
@@ -26,12 +52,13 @@ stop_pods() {
     done
   done
 }
-# stop_k3s: stops the server, with everything that it runs.
+# stop_k3s MODE: stops the server, with everything that it runs.
 stop_k3s() {
   if has_unit k3s.service; then
     service_disable k3s.service
     service_do stop k3s.service 2>/dev/null || true
     # Its containers outlive it (KillMode=process).
+    if [ "$1" != delete_data ]; then let_pods_save; fi
     stop_pods
     service_reset k3s.service
   fi
@@ -39,7 +66,7 @@ stop_k3s() {
 # rest_k3s CLUSTER MODE: stops it and leaves everything where it is; the delete of the cluster does to its data as MODE says.
 rest_k3s() {
   [ -d "/etc/etcd-k3s/$1" ] || return 0
-  stop_k3s
+  stop_k3s "$2"
   write_text "/etc/etcd-k3s/$1/resting" "$2"
 }
 # leave_running CLUSTER MODE: if k3s runs, notes that no object has it, and answers `runs`. The delete of the cluster stops it. If not, it rests.
@@ -112,7 +139,7 @@ put_k3s_aside() (
 # answers `mounted`, and the script ends: k3s is stopped then, and all its files are there.
 remove_k3s() {
   etc=/etc/etcd-k3s/$1
-  stop_k3s
+  stop_k3s "$3"
   unmount_pods
   doomed="/run/k3s /var/lib/cni"
   if [ "$3" = delete_data ]; then doomed="$doomed /var/lib/rancher/k3s /var/lib/kubelet"; fi

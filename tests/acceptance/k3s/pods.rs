@@ -22,6 +22,38 @@ fn a_destroy_ends_containers_in_other_control_groups() -> Result<()> {
     Ok(())
 }
 
+/// A shim with three containers. Each process notes a SIGTERM in `/root/got`. The database needs a moment to save, and
+/// the stubborn container does not end.
+const PODS_SCRIPT: &str = r#"cd /root; : >got; : >up; mkdir -p /sys/fs/cgroup/kubepods.slice; cp /bin/sh pause
+    cat >process <<'END'
+echo $$ >/sys/fs/cgroup/kubepods.slice/cgroup.procs
+case $1 in
+  database) trap 'sleep 2; echo saved >>got; exit' TERM; sh process worker & ;;
+  *) trap "echo $1 >>got" TERM ;;
+esac
+echo "$1" >>up
+while :; do sleep 0.2; done
+END
+    setsid sh -c 'echo $$ >/sys/fs/cgroup/system.slice/k3s.service/cgroup.procs
+        ./pause process pause & sh process database & sh process stubborn & wait' </dev/null >/dev/null 2>&1 &"#;
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn containers_may_save_before_they_are_killed_unless_their_data_is_deleted() -> Result<()> {
+    let lab = k3s_lab("k3s-grace", &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    for (mode, got) in [("keep_data", "saved stubborn"), ("delete_data", "")] {
+        terraform
+            .converge(&K3sConfiguration::new(&lab, &["a1"])?.with_server("on_destroy", hcl_string(mode)).render())?;
+        run_on(&lab, "a1", PODS_SCRIPT)?;
+        eventually("the containers run", || Ok(run_on(&lab, "a1", "wc -l </root/up")? == "4"))?;
+        terraform.destroy()?;
+        assert_eq!(run_on(&lab, "a1", "sort /root/got | xargs")?, got, "{mode}");
+        assert_eq!(run_on(&lab, "a1", "cat /sys/fs/cgroup/kubepods.slice/cgroup.procs")?, "", "{mode}");
+    }
+    Ok(())
+}
+
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn secrets_encryption_is_turned_on_by_the_procedure_of_the_error() -> Result<()> {
