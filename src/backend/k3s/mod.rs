@@ -20,6 +20,7 @@ const MOVE_ASIDE_FUNCTIONS: ShellFragment =
 const DELETE_DATA_FUNCTIONS: ShellFragment =
     ShellFragment::functions(include_str!("delete_data.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 const DECLARED_FILES_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("declared_files.sh"), &[]);
+const DELETE_CREDENTIALS_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("credentials.sh"), &[]);
 const REMOVE_K3S_FUNCTIONS: ShellFragment = ShellFragment::functions(
     include_str!("remove.sh"),
     &[
@@ -27,6 +28,7 @@ const REMOVE_K3S_FUNCTIONS: ShellFragment = ShellFragment::functions(
         INSTALLED_BINARY_FUNCTIONS,
         CHOSEN_DISK_FUNCTION,
         MOVE_ASIDE_FUNCTIONS,
+        DELETE_CREDENTIALS_FUNCTIONS,
         DELETE_DATA_FUNCTIONS,
         DECLARED_FILES_FUNCTIONS,
     ],
@@ -34,7 +36,7 @@ const REMOVE_K3S_FUNCTIONS: ShellFragment = ShellFragment::functions(
 const BINARY_INFO_FUNCTIONS: ShellFragment =
     ShellFragment::functions(include_str!("program.sh"), &[binary_version::BINARY_VERSION_FUNCTIONS]);
 
-/// Warns of what a script with [`DELETE_DATA_FUNCTIONS`] or [`DECLARED_FILES_FUNCTIONS`] has left.
+/// Warns of what a script with [`REMOVE_K3S_FUNCTIONS`] or [`DECLARED_FILES_FUNCTIONS`] has left.
 fn warn_of_undeleted_data(connections: &Connections, server: &str, output: &ScriptOutput) {
     let paths = |key| {
         Some(Vec::from_iter(output.values(key).map(server_text_sanitizing::to_single_line)))
@@ -42,6 +44,7 @@ fn warn_of_undeleted_data(connections: &Connections, server: &str, output: &Scri
     };
     let warnings = [
         paths("stays").map(|paths| K3sWarning::DataNotDeleted { server, paths }),
+        paths("own-ca").map(|paths| K3sWarning::OwnCaKept { server, paths }),
         paths("file-kept").map(|paths| K3sWarning::FileKept { server, paths }),
         paths("file-aside").map(|paths| K3sWarning::FileMovedAside { server, paths }),
     ];

@@ -1,4 +1,4 @@
-# Needs host/mounts.sh, installed.sh, move_aside.sh, declared_files.sh and delete_data.sh.
+# Needs host/mounts.sh, installed.sh, move_aside.sh, credentials.sh, declared_files.sh and delete_data.sh.
 # pids_of: turns paths below /proc into process IDs.
 pids_of() { sed -n 's|^/proc/\([0-9][0-9]*\)/.*|\1|p'; }
 # first_processes: the first process of each container. Its parent is a shim, and so in no container. A pause process is left out: it holds the
@@ -134,9 +134,10 @@ put_k3s_aside() (
   rmdir agent/etc agent server "$top" 2>/dev/null || true
   if [ -n "$asides" ]; then tell kept "${asides# }"; fi
 )
-# remove_k3s CLUSTER STAMP MODE: takes k3s off the server: unit, configuration, what was installed, interfaces and mounts of its pods. Its data
+# remove_k3s CLUSTER STAMP MODE LIVES_ON: takes k3s off the server: unit, configuration, what was installed, interfaces and mounts of its pods. Its data
 # is renamed (MODE keep_data) or deleted (delete_data). Answers `kept`. Safe to repeat. Where a volume is mounted still below what is to be deleted it
-# answers `mounted`, and the script ends: k3s is stopped then, and all its files are there.
+# answers `mounted`, and the script ends: k3s is stopped then, and all its files are there. If LIVES_ON is `yes`, other servers keep the
+# cluster, and its credentials are not kept.
 remove_k3s() {
   etc=/etc/etcd-k3s/$1
   stop_k3s "$3"
@@ -174,6 +175,7 @@ remove_k3s() {
     delete_k3s_data /var/lib/rancher/k3s
     find /var/lib/rancher/ -maxdepth 1 -type d -name 'k3s.removed-*' ! -name '*[!A-Za-z0-9.-]*' 2>/dev/null | sort | head -n 20 | tell_lines aside-left
   elif [ -d /var/lib/rancher/k3s ]; then
+    if [ "$4" = yes ]; then delete_credentials; fi
     put_k3s_aside "$2"
   fi
   rmdir /var/lib/rancher 2>/dev/null || true

@@ -15,6 +15,7 @@ pub(crate) enum K3sWarning<'a> {
     UnknownOptions { server: &'a str, options: Vec<String> },
     PortsClosed { server: &'a str, closed: &'a ClosedPorts },
     DataNotDeleted { server: &'a str, paths: Vec<String> },
+    OwnCaKept { server: &'a str, paths: Vec<String> },
     FirewallBypassed { server: &'a str },
     FirewallTakesEffect { server: &'a str },
 }
@@ -84,6 +85,15 @@ impl From<K3sWarning<'_>> for Diagnostic {
                     paths.join("\n  ")
                 );
                 Diagnostic::warning(code, format!("Data behind a link on {server} was not deleted"), detail)
+            }
+            K3sWarning::OwnCaKept { server, paths } => {
+                let detail = format!(
+                    "The server has left a cluster that lives on, so the token and the keys that k3s made there are deleted. These files of your own \
+                     CA stay, since they may be the only copy:\n\n  {}\n\nWhoever has their keys can issue certificates for the cluster. Move them to \
+                     a safe place. This finds them on the server:\n\n  sudo find -L /var/lib/rancher -name 'root-ca.*' -o -name 'intermediate-ca.*'",
+                    paths.join("\n  ")
+                );
+                Diagnostic::warning(code, format!("Files of your CA stay on server {server}"), detail)
             }
             K3sWarning::FirewallBypassed { server } => {
                 let detail = "firewalld accepts each connection whose address is translated, and this kernel lacks the module nft_fib_ipv4 or dynamic \

@@ -136,8 +136,9 @@ attributes! {
         files: BTreeMap<String, String> [sensitive, check(check_files)],
         /// Arbitrary values. A change causes a rolling restart, for example to make k3s reread one of your files.
         restart_triggers: BTreeMap<String, String>,
-        /// What happens when this resource is destroyed or replaced: `keep_data` (the default) renames the database and
-        /// the credentials of k3s, and leaves local volumes in place. `delete_data` deletes `/var/lib/rancher/k3s` with
+        /// What happens when this resource is destroyed or replaced: `keep_data` (the default) renames the database,
+        /// and leaves local volumes in place. It keeps the credentials of k3s only if the cluster ends.
+        /// `delete_data` deletes `/var/lib/rancher/k3s` with
         /// the local volumes, and `/var/lib/kubelet`. See
         /// [what a destroy does to volumes](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/k3s-operations.md#what-a-destroy-does-to-volumes).
         pub on_destroy: Option<String> [default("keep_data"), check(check_on_destroy)],

@@ -20,6 +20,7 @@ mod addresses;
 mod agents;
 mod binary;
 mod certificates;
+mod credentials;
 mod data_volumes;
 mod datastore;
 mod dead_bastion;

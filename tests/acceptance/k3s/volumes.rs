@@ -86,7 +86,7 @@ fn a_replaced_server_keeps_what_the_user_and_the_pods_put_there() -> Result<()> 
     let replaced = terraform.run_with_codes("apply", &[REPLACE_OPTION])?.expect_success()?;
     assert_eq!(on_a2("cat agent/images/.cache.json")?.trim(), "{}");
     ensure!(!replaced.warning_codes.contains("k3s-volumes-deleted"), "{replaced}");
-    on_a2(&format!("cat {FILES}; ls ../k3s.removed-*/server/db/etcd/member ../k3s.removed-*/server/token"))?;
+    on_a2(&format!("cat {FILES}; ls ../k3s.removed-*/server/db/etcd/member"))?;
 
     // The database has a disk of its own.
     on_a2("mount --bind server/db server/db")?;

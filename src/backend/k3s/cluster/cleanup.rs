@@ -172,6 +172,8 @@ pub(crate) struct K3sClusterCleanup<'a> {
     /// Whether the cluster was bootstrapped. `None` if the state does not settle that.
     pub is_bootstrapped_if_known: Option<bool>,
     pub cluster: &'a K3sClusterModel,
+    /// Whether other servers keep the cluster, so that the cleaned ones must not keep its credentials.
+    pub cluster_lives_on: bool,
     pub connect_timeout: Duration,
 }
 
@@ -200,6 +202,7 @@ impl CleanupBackend for K3sClusterCleanup<'_> {
             .set("table", table.unwrap_or_default())
             .set("stamp", file_name_timestamp())
             .set("data", policy_argument)
+            .set("lives_on", if self.cluster_lives_on { "yes" } else { "no" })
             .include(CLEANUP_SCRIPT);
         let mut servers = self.cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));

@@ -1,6 +1,6 @@
 # Takes the cluster's translation off the server, and a k3s that rests there or that no state knows of. Needs host/mounts.sh, wal/has_log.sh, remove.sh, untranslate.sh,
 # etcd/reconnect/remove.sh. Given: cluster, id, table,
-# stamp, data (`refuse`: a server that holds data of etcd's is left as it is, `aside`: it is kept aside). One that runs is left as it is, unless
+# stamp, lives_on, data (`refuse`: a server that holds data of etcd's is left as it is, `aside`: it is kept aside). One that runs is left as it is, unless
 # data is `take`: the cluster no longer lists its member, so it is stopped and its data kept aside.
 etc=/etc/etcd-k3s/$cluster
 if names_another "$etc/id" "$id"; then
@@ -22,8 +22,8 @@ if [ "$data" = refuse ] && { [ -f "$etc/external" ] || has_log /var/lib/rancher/
 fi
 if ! nothing_mounted_below "$etc"; then exit 0; fi
 mode=keep_data
-if [ -f "$etc/resting" ]; then mode=$(cat "$etc/resting"); fi
-if [ -f "$etc/binary" ]; then remove_k3s "$cluster" "$stamp" "$mode"; fi
+if [ -f "$etc/resting" ]; then mode=$(cat "$etc/resting") lives_on=no; fi
+if [ -f "$etc/binary" ]; then remove_k3s "$cluster" "$stamp" "$mode" "$lives_on"; fi
 remove_reconnect "k3s_$cluster"
 untranslate
 delete_trees "$etc" "/run/etcd-k3s/$cluster"

@@ -4,7 +4,7 @@
 use super::config_files::K3sServerModel;
 use super::install::script_to_remove_join_permit;
 use super::k3s_server_key_in_process;
-use crate::backend::k3s::server_queries::{KubernetesNodeObject, delete_node_object};
+use crate::backend::k3s::server_queries::{KubernetesNodeObject, delete_node_object, query_versions_and_tokens};
 use crate::backend::k3s::{REMOVE_K3S_FUNCTIONS, etcd_client, observe, warn_of_undeleted_data};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
@@ -29,6 +29,29 @@ pub(crate) struct K3sServerRemoval<'a> {
     pub member_address_translation: Option<&'a K3sAddressTranslation>,
     /// The k3s cluster as an etcd cluster's model, for the etcd client.
     pub embedded_etcd_as_cluster_model: &'a ClusterModel,
+    /// Whether the plan is known to keep the cluster, or to put a server in this one's place.
+    pub plan_keeps_cluster: bool,
+}
+
+impl K3sServerRemoval<'_> {
+    /// Whether other servers keep the cluster. In doubt they don't: its data can't be opened without the credentials.
+    async fn cluster_lives_on(&self, decision: &LeaveDecision) -> bool {
+        if !matches!(decision, LeaveDecision::RemoveFromMemberListAndStop | LeaveDecision::StopAlreadyRemovedMember) {
+            return false;
+        }
+        // Both decisions follow from a member list that has other members.
+        if self.member_address_translation.is_some() {
+            return true;
+        }
+        let cluster = &self.server.cluster;
+        if !self.plan_keeps_cluster {
+            return false;
+        }
+        let mut running = query_versions_and_tokens(self.connections, cluster).await;
+        running.retain(|name, other| *name != self.server.server && other.running_k3s_version.is_some());
+        let session = self.connections.cluster_session(cluster.id());
+        !running.is_empty() && !session.member_changes.are_all_removals_announced(&running.into_keys().collect())
+    }
 }
 
 impl DistributionRemovalSteps for K3sServerRemoval<'_> {
@@ -120,10 +143,12 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
 
     async fn remove_from_server(&self, host: &Host, decision: &LeaveDecision) -> Result<RemovalOutcome, RunError> {
         let mode = self.server.on_destroy.as_deref().unwrap_or("keep_data");
+        let lives_on = self.cluster_lives_on(decision).await;
         let script = Script::new("taking k3s off the server")
             .set("cluster", &self.server.cluster.name)
             .set("stamp", file_name_timestamp())
             .set("mode", mode)
+            .set("lives_on", if lives_on { "yes" } else { "no" })
             .include(REMOVE_K3S_FUNCTIONS);
         let script = match decision {
             LeaveDecision::StopAndKeepData => script.line("rest_k3s \"$cluster\" \"$mode\""),
@@ -132,9 +157,9 @@ impl DistributionRemovalSteps for K3sServerRemoval<'_> {
             // never bootstrapped.
             LeaveDecision::RemoveFromMemberListAndStop => script
                 .set("id", self.server.cluster.id())
-                .line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\"")
+                .line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\" \"$lives_on\"")
                 .line("if [ -d \"$etc\" ]; then write_text \"$etc/founded\" \"$id\"; fi"),
-            _ => script.line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\""),
+            _ => script.line("remove_k3s \"$cluster\" \"$stamp\" \"$mode\" \"$lives_on\""),
         };
         let output = host.run_checked(&script).await?;
         warn_of_undeleted_data(self.connections, &self.server.server, &output);

@@ -80,6 +80,7 @@ impl K3sClusterResource {
                 connections,
                 is_bootstrapped_if_known: bootstrapped_per_state(prior),
                 cluster: &old_cluster.unwrap_or(&new_cluster).cluster,
+                cluster_lives_on: true,
                 connect_timeout,
             },
             prior_cluster: prior_cluster.as_ref(),

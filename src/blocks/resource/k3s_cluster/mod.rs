@@ -64,6 +64,7 @@ impl K3sClusterResource {
             connections: &self.connections,
             is_bootstrapped_if_known: bootstrapped_per_state(prior),
             cluster,
+            cluster_lives_on: false,
             connect_timeout,
         };
         let cleanups = clean_up_all_servers(&backend, &cluster.servers.keys().cloned().collect()).await;

@@ -7,7 +7,7 @@ use crate::backend::k3s::server::removal::K3sServerRemoval;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::k3s::K3S_SERVER;
-use crate::core::membership::leaving::DeleteReason;
+use crate::core::membership::leaving::{DeleteReason, PlannedClusterOutcome};
 use crate::fleet::members::member_removal::DeleteRequest;
 use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::removal_outcome::with_delete_timeout;
@@ -79,6 +79,8 @@ impl K3sServerResource {
             topology: &decoded.topology,
             member_address_translation: decoded.address_translation.as_ref(),
             embedded_etcd_as_cluster_model: &decoded.embedded_etcd_as_cluster_model,
+            plan_keeps_cluster: delete.reason == DeleteReason::Replacement
+                || delete.planned_cluster_outcome == PlannedClusterOutcome::Stays,
         };
         let timeout = delete.timeout;
         let render_outcome = |outcome| diagnostics::removal_diagnostic(&decoded.server, outcome);

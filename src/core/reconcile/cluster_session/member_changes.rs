@@ -73,7 +73,7 @@ impl MemberChangesOfRun {
     }
 
     /// Whether the permanent removal of all these members has been announced.
-    pub(crate) fn are_all_removals_announced(&self, members: &BTreeSet<String>) -> bool {
+    pub fn are_all_removals_announced(&self, members: &BTreeSet<String>) -> bool {
         self.members_to_remove_permanently.borrow().is_superset(members)
     }
 
