@@ -68,7 +68,7 @@ pub const K3S_RESOURCE_TYPES: ClusterResourceTypes = ClusterResourceTypes {
     token_or_id_attribute: K3S_CLUSTER.id(),
 };
 
-fn to_planned_cluster(block: &Value) -> PlannedCluster {
+pub fn to_planned_cluster(block: &Value) -> PlannedCluster {
     let text = |block: &Value, field: Field<String>| block.known(field).map(str::to_owned);
     let servers = block.known(CLUSTER.servers());
     let locations = servers.into_iter().flat_map(|servers| servers.values()).flat_map(|server| {

@@ -22,7 +22,19 @@ fn new_machines_do_not_bootstrap_the_k3s_cluster_again() -> Result<()> {
     let named = ["terraform apply -replace=etcd_k3s_cluster."];
     let refusal = terraform.run_with_codes("apply", &[])?.expect_refusal("k3s-no-permit", &named)?;
     ensure!(refusal.warning_codes.contains("cluster-lost"), "{refusal}");
-    terraform.run_with_codes("apply", &["-replace=etcd_k3s_cluster.main"])?.expect_success()?;
+
+    let replace = || terraform.run_with_codes("apply", &["-replace=etcd_k3s_cluster.main"]);
+    let refused = replace()?.expect_refusal("k3s-token-would-be-lost", &["terraform destroy"])?;
+    let token =
+        terraform.run_shell(&crate::data::differing_data::advised_command(&refused, "terraform state pull")?)?.ok()?;
+    assert_eq!(terraform.attributes("etcd_k3s_cluster.main")?["token"], token.trim());
+    terraform.run(&["taint", "etcd_k3s_cluster.main"])?.ok()?;
+    terraform.run_with_codes("plan", &[])?.expect_refusal("k3s-token-would-be-lost", &[])?;
+    terraform.run_with_codes("plan", &["-destroy"])?.expect_success()?;
+    terraform.run(&["untaint", "etcd_k3s_cluster.main"])?.ok()?;
+    let with_token = K3sConfiguration::new(&lab, &["a1"])?.with_cluster("token", hcl_string(token.trim()));
+    terraform.write_file("main.tf", &with_token.render())?;
+    replace()?.expect_success()?;
     wait_for_one_cluster(&lab, &["a1"])?;
     ensure!(terraform.attributes("etcd_k3s_cluster.main")?["id"] != id);
 
@@ -60,7 +72,7 @@ fn a_replaced_instance_gets_its_k3s_in_the_same_apply() -> Result<()> {
 fn a_lost_cluster_is_replaced_at_other_addresses_and_again_for_its_token() -> Result<()> {
     let lab = k3s_lab("k3s-elsewhere", &["a1", "a2"])?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
-    let mut k3s = K3sConfiguration::new(&lab, &["a1"])?;
+    let mut k3s = K3sConfiguration::new(&lab, &["a1"])?.with_cluster("token", hcl_string("of-the-state"));
     terraform.converge(&k3s.render())?;
     lab.power_off("a1")?;
     k3s.base = k3s.base.with_server("a1", "private_address", hcl_string("10.0.0.12")).with_server(

@@ -58,7 +58,7 @@ fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
         install_k3s_binary(&lab, host)?;
     }
     let refused = terraform.run_with_codes("apply", &[])?;
-    refused.expect_refusal("k3s-no-permit", &["terraform state pull", "Restore on new machines"])?;
+    refused.expect_refusal("k3s-no-permit", &["Restore on new machines"])?;
     let mut anew = PageSection::of_page(GUIDE_PATH, "Restore on new machines")?;
     ensure!(anew.next_block("terraform")?.contains("token = var.k3s_token"));
     // With another pool, a1 and b1 get other addresses than their Nodes have.

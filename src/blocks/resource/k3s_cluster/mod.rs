@@ -7,6 +7,7 @@ mod bootstrap_status;
 mod diagnostics;
 mod etcd_member_checks;
 mod import;
+mod lost_token;
 mod member_addresses;
 mod nft_rule_digests;
 mod option_defaults;
@@ -157,7 +158,10 @@ impl Resource for K3sClusterResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let refusals = self.connections.check_ssh_settings_of_cluster(&request.config);
+        let mut refusals = self.connections.check_ssh_settings_of_cluster(&request.config);
+        if request.prior.is_null() {
+            refusals.extend(lost_token::check_create(&self.connections, &request.config));
+        }
         let mut response = self.make_plan(request).await;
         response.diagnostics.append(refusals);
         response
@@ -166,14 +170,13 @@ impl Resource for K3sClusterResource {
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
         let private =
             ClusterPrivateState::reencode_with_allow_unreachable(&private, self.connections.allows_unreachable());
-        (
-            private,
-            rebootstrap_protection::record_and_check_planned_delete(
-                &self.connections,
-                rebootstrap_protection::K3S_RESOURCE_TYPES,
-                prior,
-            ),
-        )
+        let mut diagnostics = rebootstrap_protection::record_and_check_planned_delete(
+            &self.connections,
+            rebootstrap_protection::K3S_RESOURCE_TYPES,
+            prior,
+        );
+        diagnostics.extend(lost_token::check_delete(&self.connections, prior));
+        (private, diagnostics)
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::warnings::Warning;
-use super::{K3sClusterResource, OBSERVE_CONNECT_TIMEOUT, decode_cluster, nft_rule_digests};
+use super::{K3sClusterResource, OBSERVE_CONNECT_TIMEOUT, decode_cluster, lost_token, nft_rule_digests};
 use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::backend::k3s::observe::{self, K3sServerObservation};
 use crate::blocks::ownership::bootstrap_status::record_refreshed_bootstrap_phase;
@@ -92,6 +92,9 @@ impl K3sClusterResource {
             phase_from_state(state).refresh_from_k3s_servers(id, &observe::to_decision_input(observations));
         // With a `datastore` no server has data.
         bootstrap.all_data_is_lost &= has_embedded_etcd;
+        if bootstrap.all_data_is_lost {
+            lost_token::record_lost_cluster(&self.connections, state);
+        }
 
         let session = self.connections.cluster_session(id);
         let mut warnings = record_refreshed_bootstrap_phase(&session, Distribution::K3s, state, bootstrap);

@@ -22,6 +22,10 @@ pub(crate) enum K3sClusterRefusal<'a> {
         service: &'a str,
         servers: Vec<String>,
     },
+    #[strum(serialize = "k3s-token-would-be-lost")]
+    TokenWouldBeLost {
+        lost_id: &'a str,
+    },
     #[strum(serialize = "k3s-address-taken")]
     PrivateAddressIsMemberAddress {
         server: &'a str,
@@ -61,6 +65,16 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
                     manual_commands::stop_and_disable(service)
                 );
                 Diagnostic::error("The cluster is still in use", detail).at(K3S_CLUSTER.service())
+            }
+            K3sClusterRefusal::TokenWouldBeLost { lost_id } => {
+                let detail = format!(
+                    "This plan replaces a k3s cluster that has lost its data by one with a new random token. The snapshots of the lost cluster open \
+                     only with its token, and the state may have the last copy. This step changed nothing. Print the token:\n\n  \
+                     terraform state pull | jq -r '.resources[].instances[].attributes | select(.id == \"{lost_id}\").token'\n\n\
+                     Set it as `token` of the etcd_k3s_cluster, and repeat the command. See \"Restore on new machines\" in the guide \"k3s \
+                     operations\". To start empty and give up the snapshots, first run `terraform destroy -target=etcd_k3s_cluster.<name>`."
+                );
+                Diagnostic::error("The token of the lost cluster would be discarded", detail)
             }
             K3sClusterRefusal::PrivateAddressIsMemberAddress { server, server_with_member_address, address } => {
                 let detail = format!(

@@ -20,6 +20,10 @@ impl PlannedCluster {
     pub fn shares_servers(&self, other: &Self) -> bool {
         !self.server_locations.is_disjoint(&other.server_locations)
     }
+
+    fn takes_place_of(&self, old: &Self) -> bool {
+        self.name == old.name || self.shares_servers(old)
+    }
 }
 
 /// The clusters of one plan. Each cluster is checked against those that were planned before it.
@@ -28,6 +32,9 @@ pub struct ClustersInPlan {
     destroyed_with_tokens: Vec<(String, PlannedCluster)>,
     retained_with_tokens: Vec<(String, PlannedCluster)>,
     created: Vec<PlannedCluster>,
+    /// The k3s clusters without data whose snapshots open only with the token in the state, each with its ID.
+    lost_with_stored_token: Vec<(String, PlannedCluster)>,
+    created_with_random_token: Vec<PlannedCluster>,
 }
 
 impl ClustersInPlan {
@@ -39,8 +46,7 @@ impl ClustersInPlan {
         cluster: PlannedCluster,
     ) -> Option<PlannedCluster> {
         self.reset_if_token_was_planned_before(token);
-        let takes_its_place = |new: &&PlannedCluster| new.name == cluster.name || new.shares_servers(&cluster);
-        let successor = self.created.iter().find(takes_its_place).cloned();
+        let successor = self.created.iter().find(|new| new.takes_place_of(&cluster)).cloned();
         self.destroyed_with_tokens.push((token.to_owned(), cluster));
         successor
     }
@@ -69,6 +75,26 @@ impl ClustersInPlan {
         let predecessor = destroyed.chain(retained).map(|(_, old)| old.clone()).next();
         self.created.push(cluster);
         predecessor
+    }
+
+    /// Records that a refresh has found no data of the k3s cluster `id`, whose token is in the state.
+    pub fn record_lost_with_stored_token(&mut self, id: &str, cluster: PlannedCluster) {
+        self.lost_with_stored_token.push((id.to_owned(), cluster));
+    }
+
+    /// Records that the plan creates a k3s cluster with a random token. Returns the ID of the lost cluster whose token
+    /// that would discard, if any.
+    pub fn record_random_token_and_find_lost(&mut self, cluster: PlannedCluster) -> Option<String> {
+        let lost = self.lost_with_stored_token.iter().find(|(_, old)| cluster.takes_place_of(old));
+        self.created_with_random_token.push(cluster);
+        lost.map(|(id, _)| id.clone())
+    }
+
+    /// Whether the cluster `id` is lost, and one with a random token is planned in its place.
+    #[must_use]
+    pub fn discards_token_of(&self, id: &str) -> bool {
+        let mut lost = self.lost_with_stored_token.iter().filter(|(lost_id, _)| lost_id == id);
+        lost.any(|(_, old)| self.created_with_random_token.iter().any(|new| new.takes_place_of(old)))
     }
 
     /// Forgets all recorded clusters, because another run begins.
@@ -123,6 +149,21 @@ mod tests {
         plan.record_destroy_and_find_successor("t", main);
         assert_eq!(plan.record_create_and_find_predecessor(planned_cluster("other", &["9"])), None);
         assert!(plan.record_create_and_find_predecessor(elsewhere).is_some());
+    }
+
+    #[test]
+    fn a_discarded_token_is_detected_in_either_planning_order() {
+        let main = planned_cluster("main", &["1"]);
+        let mut plan = ClustersInPlan::default();
+        plan.record_lost_with_stored_token("id", main.clone());
+        assert_eq!(plan.record_random_token_and_find_lost(planned_cluster("other", &["2"])), None);
+        assert!(!plan.discards_token_of("id"), "a destroy, beside an unrelated cluster");
+        assert_eq!(plan.record_random_token_and_find_lost(planned_cluster("main", &[])).as_deref(), Some("id"));
+
+        let mut plan = ClustersInPlan::default();
+        assert_eq!(plan.record_random_token_and_find_lost(planned_cluster("renamed", &["1"])), None);
+        plan.record_lost_with_stored_token("id", main);
+        assert!(plan.discards_token_of("id") && !plan.discards_token_of("another"));
     }
 
     #[test]

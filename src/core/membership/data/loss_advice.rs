@@ -15,9 +15,8 @@ pub const ETCD_DATA_LOST_ADVICE: &str = "Take the first case that applies:\n\n\
 pub const K3S_DATA_LOST_ADVICE: &str = "Take the first case that applies:\n\n\
     1. If the old machines still exist, put their addresses back, and apply.\n\
     2. If the data is on volumes, mount them, and apply again.\n\
-    3. Otherwise first save the cluster's token: no k3s snapshot can be restored without it, and a new cluster gets \
-    another one unless you set `token`. It is in the state:\n\n  terraform state pull >k3s-lost.tfstate\n\n\
-    Then replace the cluster with a new, empty one, which gets a new ID:\n\n  terraform apply -replace=etcd_k3s_cluster.<name>\n\n\
+    3. Otherwise replace the cluster with a new, empty one, which gets a new ID. The plan asks you to keep the token, which \
+    the snapshots need:\n\n  terraform apply -replace=etcd_k3s_cluster.<name>\n\n\
     To restore a snapshot, follow \"Restore on new machines\" in the guide \"k3s operations\" instead";
 
 /// For each message that takes the state, or a minority of the members, for the outdated side.
