@@ -38,8 +38,6 @@ pub struct K3sServerObservation {
     pub nftables_problem: Option<String>,
     /// Whether the server's kernel lacks `nft_fib_ipv4`, which only some rules use.
     pub lacks_nft_fib_kernel_module: bool,
-    /// Whether firewalld runs, and the server's kernel takes only rules that bypass it.
-    pub must_bypass_firewalld: bool,
     /// Whether firewalld runs, and the server has rules that don't defer to it.
     pub has_rules_that_ignore_firewalld: bool,
     /// Whether the server's cluster has an agent token, or had one.
@@ -101,7 +99,11 @@ pub fn parse_observation(output: &ScriptOutput, cluster: &K3sClusterModel) -> K3
         (false, Some("removed")) => DatastoreState::RemovedMemberData,
         (false, Some(other)) => DatastoreState::NonEtcdDatastore(other.to_owned()),
     };
-    let rules = output.multiline_value("rules").filter(|_| output.value("in-force").is_some());
+    let written_rules = output.multiline_value("rules");
+    let defers_to_firewall = written_rules.map(k3s_address_translation::defers_to_firewall);
+    // The kernel takes only the basic rules, and the server lacks the ones that firewalld needs in their place.
+    let lacks_rules_for_firewalld = output.value("basic-rules").is_some() && defers_to_firewall == Some(true);
+    let rules = written_rules.filter(|_| output.value("in-force").is_some() && !lacks_rules_for_firewalld);
     // The update that writes the rules writes the ID too.
     let rules = rules.filter(|_| output.value("id").is_some());
     K3sServerObservation {
@@ -128,9 +130,8 @@ pub fn parse_observation(output: &ScriptOutput, cluster: &K3sClusterModel) -> K3
             .find(|requirement| !["systemd", "ip"].contains(requirement))
             .map(missing_requirement_message),
         lacks_nft_fib_kernel_module: output.value("no-fib").is_some(),
-        must_bypass_firewalld: output.value("basic-rules").is_some(),
         has_rules_that_ignore_firewalld: output.value("firewalld").is_some()
-            && output.multiline_value("rules").is_some_and(|rules| !k3s_address_translation::defers_to_firewall(rules)),
+            && (defers_to_firewall == Some(false) || lacks_rules_for_firewalld),
         has_or_had_agent_token: output.value("had-agent-token").is_some(),
         moved_aside_data_dirs: output.values("aside").map(str::to_owned).collect(),
         k3s_options_yaml: output.multiline_value("options").map(str::to_owned),

@@ -43,7 +43,7 @@ fi
 if service_runs firewalld.service; then
   tell firewalld yes
   printf 'table ip etcd_k3s_try {\n set try { type ipv4_addr . inet_service; size 1; flags dynamic,timeout; timeout 1m; }\n chain try { type filter hook input priority 200; fib daddr type != local add @try { ip saddr . tcp dport }; }\n}\n' |
-    nft -c -f - >/dev/null 2>&1 || tell basic-rules yes
+    nft -c -f - >/dev/null 2>&1 || [ -f "$etc/servers-only-rules.nft" ] || tell basic-rules yes
 fi
 if [ -f "$etc/rules.nft" ]; then
   tell_file rules "$etc/rules.nft"

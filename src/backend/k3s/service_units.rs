@@ -77,6 +77,11 @@ pub fn address_translation_files(
     let [service, check, timer] = render_address_translation_units(cluster.as_str(), service);
     vec![
         FileToWrite::owned_by_root(format!("{etc}/basic-rules.nft"), 0o644, translation.basic_nft_ruleset(server)),
+        FileToWrite::owned_by_root(
+            format!("{etc}/servers-only-rules.nft"),
+            0o644,
+            translation.servers_only_nft_ruleset(server),
+        ),
         FileToWrite::owned_by_root(format!("{etc}/rules.nft"), 0o644, translation.nft_ruleset(server)),
         FileToWrite::owned_by_root(format!("{etc}/address"), 0o644, address),
         FileToWrite::owned_by_root(

@@ -8,10 +8,16 @@ here=/etc/etcd-k3s/@CLUSTER@ table=@TABLE@ live=/run/etcd-k3s/@CLUSTER@
 address=$(cat "$here/address")
 # Another machine's own address must not be hidden: what is not on the loopback interface was not put there by this.
 has_address() { [ -z "$address" ] || [ -n "$(ip -4 -o address show to "$address/32")" ]; }
+# A service has a control group while it runs. The pattern is for version 1 of those.
+firewalld=
+for group in /sys/fs/cgroup/system.slice/firewalld.service /sys/fs/cgroup/*/system.slice/firewalld.service; do
+  if [ -d "$group" ]; then firewalld=yes; fi
+done
 # The admitted sources come and go, so the listing leaves them out, unless nft is too old for that. A new nft still counts them.
 listing() {
   listed=$(nft -s -t list table ip "$table" 2>/dev/null || nft -s list table ip "$table") || return
   printf '%s\n' "$listed" | sed 's/[[:space:]]*# count [0-9]*$//'
+  if [ -n "$firewalld" ]; then echo '# beside firewalld'; fi
 }
 in_force() { has_address && listing 2>/dev/null | cmp -s - "$live"; }
 up() {
@@ -19,7 +25,11 @@ up() {
   has_address || ip address add "$address/32" dev lo || has_address
   # The kernel may lack fib or dynamic sets.
   rules=$here/rules.nft
-  if [ -s "$rules" ] && ! cat "$rules" | nft -c -f -; then rules=$here/basic-rules.nft; fi
+  if [ -s "$rules" ] && ! cat "$rules" | nft -c -f -; then
+    rules=$here/basic-rules.nft
+    # firewalld accepts every translated connection.
+    if [ -n "$firewalld" ]; then rules=$here/servers-only-rules.nft; fi
+  fi
   nft -f "$rules"
   mkdir -p /run/etcd-k3s
   listing >"$live.$$"

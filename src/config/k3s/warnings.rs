@@ -16,7 +16,6 @@ pub(crate) enum K3sWarning<'a> {
     PortsClosed { server: &'a str, closed: &'a ClosedPorts },
     DataNotDeleted { server: &'a str, paths: Vec<String> },
     OwnCaKept { server: &'a str, paths: Vec<String> },
-    FirewallBypassed { server: &'a str },
     FirewallTakesEffect { server: &'a str },
 }
 
@@ -94,12 +93,6 @@ impl From<K3sWarning<'_>> for Diagnostic {
                     paths.join("\n  ")
                 );
                 Diagnostic::warning(code, format!("Files of your CA stay on server {server}"), detail)
-            }
-            K3sWarning::FirewallBypassed { server } => {
-                let detail = "firewalld accepts each connection whose address is translated, and this kernel lacks the module nft_fib_ipv4 or dynamic \
-                    sets, with which the provider prevents that. So any source may reach TCP 2379, 2380, 6443 and 10250. Filter these ports in front of \
-                    the server, or boot a kernel that has both.";
-                Diagnostic::warning(code, format!("The address translation on {server} bypasses firewalld"), detail)
             }
             K3sWarning::FirewallTakesEffect { server } => {
                 let detail = "The server's rules can let any source past firewalld, to TCP 2379, 2380, 6443 and 10250. The apply corrects them, without a \

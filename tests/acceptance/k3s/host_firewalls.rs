@@ -155,16 +155,36 @@ fn the_translation_opens_no_port_of_firewalld_and_closes_none() -> Result<()> {
     let advice = crate::data::differing_data::advised_command(&applied, "firewall-cmd")?;
     run_on(&lab, "a1", &advice.replace("ADDRESS", "0.0.0.0/0"))?;
     ensure!(open_ports(&lab, STRANGER, "a1")? == [6443]);
+    Ok(())
+}
 
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_kernel_without_dynamic_sets_lets_nobody_past_firewalld() -> Result<()> {
+    let (servers, stranger) = (["a1", "b1"], "c1");
+    let lab = k3s_lab_with_interfaces("k3s-basic", &["a1", "b1", stranger], &["a1"])?;
     let without_sets = "#!/bin/sh\n[ \"$1\" = -c ] || exec /usr/sbin/nft \"$@\"\n! grep -q dynamic\n";
-    lab.write_file("b1", "/usr/local/sbin/nft", without_sets.as_bytes())?;
+    lab.write_file("a1", "/usr/local/sbin/nft", without_sets.as_bytes())?;
+    run_on(&lab, "a1", "chmod 755 /usr/local/sbin/nft")?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.converge(&K3sConfiguration::new(&lab, &servers)?.render())?;
+    ensure!(open_ports(&lab, stranger, "a1")? == [2379, 2380, 6443], "without a firewall, all sources are translated");
+
+    start_firewalld(&lab, "a1", &[(public_address(&lab, stranger)?, 6443)])?;
+    eventually("firewalld decides", || Ok(open_ports(&lab, stranger, "a1")? == [6443]))?;
+    ensure!(open_ports(&lab, "b1", "a1")? == [2379, 2380, 6443]);
+    terraform.assert_empty_plan()?;
+
+    // A server that has only the basic rules.
+    let processes = k3s_processes(&lab, &servers)?;
     run_on(
         &lab,
-        "b1",
-        "chmod 755 /usr/local/sbin/nft; sh /etc/etcd-k3s/main/translation up && ! nft list ruleset | grep admitted",
+        "a1",
+        "cd /etc/etcd-k3s/main; rm servers-only-rules.nft; sed -i s/servers-only/basic/ translation; sh translation up",
     )?;
-    terraform
-        .run_with_codes("plan", &["-detailed-exitcode"])?
-        .expect_warning("k3s-firewall-bypassed", &["b1"])
-        .map(drop)
+    ensure!(open_ports(&lab, stranger, "a1")? == [2379, 2380, 6443]);
+    terraform.run_with_codes("apply", &[])?.expect_warning("k3s-firewall-takes-effect", &["a1"])?;
+    ensure!(open_ports(&lab, stranger, "a1")? == [6443] && k3s_processes(&lab, &servers)? == processes);
+    assert_one_cluster(&lab, &servers)?;
+    terraform.assert_empty_plan()
 }

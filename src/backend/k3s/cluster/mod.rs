@@ -44,20 +44,15 @@ pub(crate) struct DecodedK3sCluster {
 }
 
 impl DecodedK3sCluster {
-    /// The warning for a server whose rules open ports of its firewalld, for good or until the next apply.
+    /// The warning for a server whose rules open ports of its firewalld until the next apply.
     pub(crate) fn firewalld_warning<'a>(
         &self,
         server: &'a str,
         observed: &K3sServerObservation,
     ) -> Option<K3sWarning<'a>> {
         let rules = self.address_translation_for_nft_rules()?.nft_ruleset(&ServerName::parse(server).ok()?);
-        if !defers_to_firewall(&rules) || observed.nftables_problem.is_some() {
-            None
-        } else if observed.must_bypass_firewalld {
-            Some(K3sWarning::FirewallBypassed { server })
-        } else {
-            observed.has_rules_that_ignore_firewalld.then_some(K3sWarning::FirewallTakesEffect { server })
-        }
+        (defers_to_firewall(&rules) && observed.nftables_problem.is_none() && observed.has_rules_that_ignore_firewalld)
+            .then_some(K3sWarning::FirewallTakesEffect { server })
     }
 
     /// Returns the address translation from which the servers' nftables rules are rendered, if they get any.

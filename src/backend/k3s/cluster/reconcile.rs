@@ -425,14 +425,6 @@ impl Backend for K3sClusterBackend<'_> {
         _: Option<&K3sServerObservations>,
         permit: Option<BootstrapPermit<'_, Infallible>>,
     ) -> BTreeMap<String, Result<(), ServerFailure>> {
-        for (name, observed) in self.lock_observations().iter() {
-            // The refresh warns of the other servers.
-            if observed.k3s_state.cluster_id.is_none()
-                && let Some(warning) = self.desired_cluster.firewalld_warning(name, observed)
-            {
-                self.connections().warn_after_change(warning.into());
-            }
-        }
         let without_rules = &self.servers_unable_to_take_pod_nft_rules();
         let write_agent_token_marker = self.desired_cluster.cluster.agent_token_id.is_some()
             || self.lock_observations().values().any(|observed| observed.has_or_had_agent_token);

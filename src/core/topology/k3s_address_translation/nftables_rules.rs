@@ -17,6 +17,8 @@ const ADMITTED_SET: &str =
 const ADMITTED_KEY: &str = "ip saddr . ip daddr . tcp dport";
 /// Matches a public address that is on a router, and not on an interface of the server.
 const IS_NOT_LOCAL: &str = "fib daddr type != local";
+/// Matches the packets of the server's own pods, on flannel's bridge.
+const IS_FROM_POD: &str = "iifname \"cni0\"";
 
 /// Whose incoming connections a server translates. firewalld accepts each translated connection before it looks at its
 /// zones (firewalld#556).
@@ -24,6 +26,8 @@ const IS_NOT_LOCAL: &str = "fib daddr type != local";
 enum Sources {
     /// The other servers, and those whom the firewall has admitted.
     Admitted,
+    /// The other servers, and the server's own pods.
+    Servers,
     All,
 }
 
@@ -46,10 +50,16 @@ impl K3sAddressTranslation {
         self.render(viewer, Sources::Admitted)
     }
 
-    /// The rules for a kernel without `fib` or dynamic sets. With firewalld, they open the translated ports to all.
+    /// The rules for a kernel without `fib` or dynamic sets, unless firewalld runs.
     #[must_use]
     pub fn basic_nft_ruleset(&self, viewer: &ServerName) -> String {
         self.render(viewer, Sources::All)
+    }
+
+    /// The rules for a kernel without `fib` or dynamic sets, where firewalld runs.
+    #[must_use]
+    pub fn servers_only_nft_ruleset(&self, viewer: &ServerName) -> String {
+        self.render(viewer, Sources::Servers)
     }
 
     fn render(&self, viewer: &ServerName, sources: Sources) -> String {
@@ -85,7 +95,11 @@ impl K3sAddressTranslation {
                 let ports = nft_port_set(&[KUBE_API_PORT, KUBELET_PORT]);
                 let direct_rule = format!("ip daddr {public} tcp dport {ports} dnat to {private}");
                 let rewrite = request_rewrite(private);
-                if sources == Sources::Admitted && private == viewer_ips.private {
+                if sources == Sources::Servers && private == viewer_ips.private {
+                    incoming_rules.extend(self.only_from_servers(viewer, &direct_rule));
+                    incoming_rules.push(format!("{IS_FROM_POD} {direct_rule}"));
+                    pod_rules.push(format!("{IS_FROM_POD} ip daddr {public} {rewrite}"));
+                } else if sources == Sources::Admitted && private == viewer_ips.private {
                     // k3s listens at all addresses, so other clients of an interface's address need no translation.
                     incoming_rules.extend(self.only_from_servers(viewer, &direct_rule));
                     incoming_rules
@@ -197,6 +211,9 @@ impl K3sAddressTranslation {
                 continue;
             }
             translations.extend(self.only_from_servers(viewer, &translation));
+            if sources == Sources::Servers {
+                continue;
+            }
             translations.push(format!("{to_etcd} {ADMITTED_KEY} @admitted dnat to {member}"));
             admissions.push(format!("iif != \"lo\" {to_etcd} ct state new add @admitted {{ {ADMITTED_KEY} }} drop"));
         }
