@@ -82,6 +82,7 @@ pub fn address_translation_files(
             0o644,
             translation.servers_only_nft_ruleset(server),
         ),
+        FileToWrite::owned_by_root(format!("{etc}/arp-rules.nft"), 0o644, translation.arp_nft_ruleset(server)),
         FileToWrite::owned_by_root(format!("{etc}/rules.nft"), 0o644, translation.nft_ruleset(server)),
         FileToWrite::owned_by_root(format!("{etc}/address"), 0o644, address),
         FileToWrite::owned_by_root(

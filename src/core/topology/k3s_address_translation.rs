@@ -134,6 +134,8 @@ pub struct K3sAddressTranslation {
     cluster_name: ClusterName,
     servers: BTreeMap<ServerName, Server>,
     member_addresses: BTreeMap<ServerName, Ipv4Addr>,
+    /// `None` with a `datastore`.
+    pool: Option<VirtualAddressPool>,
     join_ports: Vec<u16>,
 }
 
@@ -163,6 +165,7 @@ impl K3sAddressTranslation {
             cluster_name: topology.cluster_name().clone(),
             servers: servers.clone(),
             member_addresses,
+            pool: Some(pool),
             join_ports: join_ports.to_vec(),
         })
     }
@@ -175,6 +178,7 @@ impl K3sAddressTranslation {
             cluster_name: topology.cluster_name().clone(),
             servers: topology.servers().clone(),
             member_addresses: BTreeMap::new(),
+            pool: None,
             join_ports: join_ports.to_vec(),
         }
     }
@@ -210,6 +214,13 @@ impl K3sAddressTranslation {
         let ips = ipv4_addresses(self.servers.get(server)?)?;
         let member = *self.member_addresses.get(server)?;
         (member != ips.private).then_some(member)
+    }
+
+    /// The server's virtual address if that is outside the pool, as its former private address is. Another device may
+    /// have it.
+    #[must_use]
+    pub fn member_address_outside_pool(&self, server: &ServerName) -> Option<Ipv4Addr> {
+        self.virtual_member_address(server).filter(|address| self.pool.is_some_and(|pool| !pool.contains(*address)))
     }
 
     /// The servers whose member address is the private address of a neighbor in the same network, each with that

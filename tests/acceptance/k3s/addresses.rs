@@ -134,6 +134,45 @@ fn a_living_member_keeps_its_address_and_no_neighbor_gets_it() -> Result<()> {
     })
 }
 
+/// Whether a2 gets an answer to its ARP request for this address.
+fn answers_arp(lab: &Lab, address: &str) -> Result<bool> {
+    let script = format!("ip neighbor flush all; nc -z -w 2 {address} 22; ip neighbor show {address}");
+    Ok(run_on(lab, "a2", &script)?.contains("lladdr"))
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_server_does_not_claim_its_old_private_address() -> Result<()> {
+    let mut lab = k3s_lab("k3s-arp", &["a1", "a2"])?;
+    let state = {
+        let terraform = Terraform::new(&lab, "1.15")?;
+        terraform.converge(&config_with_private_addresses(&lab, &["a1"])?)?;
+        std::fs::read_to_string(terraform.work_dir().join("terraform.tfstate"))?
+    };
+    lab.set_private_address("a1", Ipv4Addr::new(10, 0, 0, 14))?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.write_config_and_init(&config_with_private_addresses(&lab, &["a1"])?)?;
+    terraform.write_file("terraform.tfstate", &state)?;
+    let applied = terraform.run_with_codes("apply", &[])?.expect_success()?;
+    ensure!(!answers_arp(&lab, "10.0.0.11")? && answers_arp(&lab, "10.0.0.14")?);
+    applied.expect_warning("k3s-old-address-kept", &["10.0.0.11"])?;
+    terraform.assert_empty_plan()?;
+
+    // A neighbor learns the sender of each request.
+    run_on(&lab, "a2", "ip neighbor flush all")?;
+    let dial = "ip neighbor flush all; nc -z -w 2 -s 10.0.0.11 10.0.0.12 22; ip neighbor show 10.0.0.12 | grep lladdr";
+    run_on(&lab, "a1", dial)?;
+    run_on(&lab, "a2", "! ip neighbor show 10.0.0.11 | grep lladdr")?;
+
+    run_on(&lab, "a1", "ip address add 10.0.0.11/32 dev eth0")?;
+    eventually("the address of an interface is not hidden", || answers_arp(&lab, "10.0.0.11"))?;
+    run_on(&lab, "a1", "ip address del 10.0.0.11/32 dev eth0")?;
+    eventually("the address is hidden again", || Ok(!answers_arp(&lab, "10.0.0.11")?))?;
+    terraform.destroy()?;
+    assert_eq!(leftovers(&lab, "a1")?, "");
+    Ok(())
+}
+
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_machine_waits_for_a_quorum() -> Result<()> {

@@ -48,7 +48,7 @@ pub(super) async fn write_cluster_files(
             .set("cluster", &cluster.name)
             .set("table", nft_table_name(&cluster_name))
             .include(REMOVE_ADDRESS_TRANSLATION_FUNCTION)
-            .line(r#"if [ -f "$etc/rules.nft" ]; then untranslate; remove_files "$etc/address" "$etc/translation" "$etc/basic-rules.nft" "$etc/servers-only-rules.nft" "$etc/rules.nft"; fi"#);
+            .line(r#"if [ -f "$etc/rules.nft" ]; then untranslate; remove_files "$etc/address" "$etc/translation" "$etc/arp-rules.nft" "$etc/basic-rules.nft" "$etc/servers-only-rules.nft" "$etc/rules.nft"; fi"#);
     }
     if parts.update_reconnect_service {
         script = decoded.desired_reconnect_service().add_install_or_remove_steps(script);

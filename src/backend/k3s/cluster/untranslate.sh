@@ -10,4 +10,5 @@ untranslate() {
   nft delete table ip "$table" 2>/dev/null || true
   address=$(cat "$etc/address" 2>/dev/null || true)
   if [ -n "$address" ]; then ip address del "$address/32" dev lo 2>/dev/null || true; fi
+  nft delete table arp "$table" 2>/dev/null || true
 }

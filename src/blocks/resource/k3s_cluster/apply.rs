@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::etcd_member_checks::check_no_voter_is_missing_from_state;
-use super::member_addresses::resolve_final_member_addresses;
+use super::member_addresses::{kept_address_warnings, resolve_final_member_addresses};
 use super::warnings::Warning;
 use super::{
     K3sClusterResource, agent_token, decode_cluster, diagnostics, nft_rule_digests, server_removal,
@@ -96,6 +96,7 @@ impl K3sClusterResource {
         diagnostics.append(diagnostics::per_server_diagnostics(&new_cluster.cluster, &outcome));
         set_applied_bootstrap_phase(&mut state, &outcome);
         if let Some(old_cluster) = old_cluster {
+            diagnostics.append(kept_address_warnings(old_cluster, &new_cluster));
             old_cluster.remove_ssh_links(connections, connect_timeout, |server| is_cleaned_up(&outcome, server)).await;
         }
         if !prior.is_null() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::decode_cluster;
 use super::refusals::K3sClusterRefusal;
+use super::warnings::Warning;
 use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::member_addresses::{MemberPresence, retained_member_addresses};
@@ -101,6 +102,16 @@ pub(super) async fn resolve_final_member_addresses(
         |name: &String| !retained_addresses.contains_key(name) && addresses.get(name) != old_addresses.get(name);
     let readdressed_servers = moved_servers.into_iter().filter(is_readdressed).collect();
     Ok((new_cluster, readdressed_servers))
+}
+
+/// A warning for each server whose private address changes, and whose member keeps the old one.
+pub(super) fn kept_address_warnings(old_cluster: &DecodedK3sCluster, new_cluster: &DecodedK3sCluster) -> Diagnostics {
+    let warnings = old_cluster.topology.servers().iter().filter_map(|(name, old_server)| {
+        let address = new_cluster.member_address_translation.as_ref()?.virtual_member_address(name)?;
+        (old_server.private_address == address)
+            .then(|| Warning::OldPrivateAddressKept { server: name.as_str(), address }.into())
+    });
+    warnings.collect()
 }
 
 /// An error if the change gives a server a private address that is the member address of a neighbor. The servers in

@@ -28,6 +28,11 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         address: Ipv4Addr,
     },
+    #[strum(serialize = "k3s-old-address-kept")]
+    OldPrivateAddressKept {
+        server: &'a str,
+        address: Ipv4Addr,
+    },
     #[strum(serialize = "k3s-reconnect-drift")]
     ReconnectServiceDrift {
         server: &'a str,
@@ -117,6 +122,15 @@ impl From<Warning<'_>> for Diagnostic {
                      operations\"."
                 );
                 let summary = format!("Server {server} can't reach its own member address");
+                Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
+            }
+            Warning::OldPrivateAddressKept { server, address } => {
+                let detail = format!(
+                    "The etcd member of server {server} keeps the old private address {address}, on the loopback interface. Another device may take \
+                     that address, but server {server} and its pods can't reach that device, and it can't reach them. If they have to, see \"Give a \
+                     server a new member address\" in the guide \"k3s operations\"."
+                );
+                let summary = format!("Server {server} can't reach a device at its old address");
                 Diagnostic::warning(code, summary, detail).at(K3S_CLUSTER.servers().entry_path(server))
             }
             Warning::AddressTranslationNotWritten { server, reason } => {

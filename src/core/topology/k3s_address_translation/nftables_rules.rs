@@ -62,6 +62,26 @@ impl K3sAddressTranslation {
         self.render(viewer, Sources::Servers)
     }
 
+    /// The rules that keep a member address outside the pool out of ARP, where Linux would claim it on every
+    /// interface. Empty if the server has none. They are apart from the others, since a kernel may lack their family.
+    #[must_use]
+    pub fn arp_nft_ruleset(&self, viewer: &ServerName) -> String {
+        let ips = self.servers.get(viewer).and_then(ipv4_addresses);
+        let (Some(address), Some(PrivateAndPublicIpv4 { private, .. })) =
+            (self.member_address_outside_pool(viewer), ips)
+        else {
+            return String::new();
+        };
+        let table = self.nft_table();
+        // A request is rewritten, since the server needs its answer.
+        format!(
+            "add table arp {table}\ndelete table arp {table}\ntable arp {table} {{\n\
+             \tchain output {{\n\t\ttype filter hook output priority 0; policy accept;\n\
+             \t\tarp operation reply arp saddr ip {address} drop\n\
+             \t\tarp saddr ip {address} arp saddr ip set {private}\n\t}}\n}}\n"
+        )
+    }
+
     fn render(&self, viewer: &ServerName, sources: Sources) -> String {
         let table = self.nft_table();
         let mut text = format!("add table ip {table}\ndelete table ip {table}\ntable ip {table} {{\n");
@@ -79,6 +99,10 @@ impl K3sAddressTranslation {
             text.push_str("\t}\n");
         }
         text.push_str("}\n");
+        // Plans compare only this text, so it has to change with the rules for ARP.
+        if let Some(address) = self.member_address_outside_pool(viewer) {
+            let _ = writeln!(text, "# arp-rules.nft hides {address}.");
+        }
         text
     }
 

@@ -156,3 +156,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_a_former_private_address_is_kept_out_of_arp() {
+    let assigned = assigned_addresses(&[("a2", "10.0.0.99")]);
+    let translation =
+        K3sAddressTranslation::new(&topology(servers_with_overlapping_ips()), pool(), &assigned, &[]).unwrap();
+    let rules = |name| translation.arp_nft_ruleset(&server_name(name));
+    assert!(rules("a2").contains("arp saddr ip 10.0.0.99 arp saddr ip set 10.0.0.12"));
+    assert_eq!([rules("a1"), rules("c1")], ["", ""], "an address of the pool, and a private one");
+}
