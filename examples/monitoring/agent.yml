@@ -18,4 +18,7 @@ scrape_configs:
         target_label: __address__
 
 remote_write:
-  - url: https://prometheus.example.com/api/v1/write
+  - url: https://prometheus.example.com:9090/api/v1/write
+    basic_auth:
+      username: etcd
+      password_file: password # readable only by the agent's user

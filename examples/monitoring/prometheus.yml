@@ -1,4 +1,4 @@
-# The central Prometheus: prometheus --web.enable-remote-write-receiver
+# The central Prometheus: prometheus --web.enable-remote-write-receiver --web.config.file=web.yml
 global:
   evaluation_interval: 30s
 

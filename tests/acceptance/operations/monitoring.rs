@@ -18,6 +18,8 @@ use crate::harness::unpacked_packages;
 use crate::lab_prefix;
 
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const PASSWORD: &str = "secret";
+const PASSWORD_HASH: &str = "$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW";
 
 #[test]
 fn metrics_are_served_only_where_they_are_configured() -> Result<()> {
@@ -63,6 +65,7 @@ fn example_file_with_short_times(name: &str) -> Result<String> {
 
 fn query_prometheus(lab: &Lab, expression: &str) -> Result<Vec<Value>> {
     let mut curl = lab.controller_command("curl");
+    curl.args(["-u", &format!("etcd:{PASSWORD}")]);
     curl.args(["-s", "127.0.0.1:9090/api/v1/query", "--data-urlencode", &format!("query={expression}")]);
     let response: Value = serde_json::from_slice(&curl.output()?.stdout)?;
     response["data"]["result"].as_array().cloned().with_context(|| response.to_string())
@@ -90,16 +93,21 @@ fn start_prometheus(lab: &Lab, terraform: &Terraform<'_>) -> Result<BackgroundSe
     for name in ["prometheus.yml", "etcd.rules.yml"] {
         terraform.write_file(name, &example_file_with_short_times(name)?)?;
     }
+    // The lab has no certificate for the controller.
+    let web = example_file_with_short_times("web.yml")?.replace("HASH_OF_THE_PASSWORD", PASSWORD_HASH);
+    terraform.write_file("web.yml", web.split_once("\n\n").context("no section for TLS")?.1)?;
     let mut central = lab.controller_command(
         &unpacked_packages::package_dir("prometheus")?.join("usr/bin/prometheus").display().to_string(),
     );
     central.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--web.enable-remote-write-receiver"]);
+    central.arg("--web.config.file=web.yml");
     let central = BackgroundServer::start(central.current_dir(terraform.work_dir()))?;
     let agent = example_file_with_short_times("agent.yml")?
-        .replace("https://prometheus.example.com", &format!("http://{}:9090", lab.controller_address()));
+        .replace("https://prometheus.example.com", &format!("http://{}", lab.controller_address()));
     let targets = terraform.output_value("targets")?;
     for host in lab.hosts() {
         unpacked_packages::install_package(lab, host, "prometheus")?;
+        lab.write_file(host, "/root/password", PASSWORD.as_bytes())?;
         lab.write_file(host, "/root/agent.yml", agent.as_bytes())?;
         lab.write_file(host, "/root/etcd-targets.json", targets[lab.spec().site_of(host)?].to_string().as_bytes())?;
         run_on(
@@ -124,6 +132,17 @@ fn bootstrap_with_prometheus<'a>(
     terraform.apply()?;
     let central = start_prometheus(lab, &terraform)?;
     Ok((terraform, central))
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_central_prometheus_takes_metrics_only_with_its_password() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("receiver")).only_hosts(&["a1"]).start()?;
+    let _running = bootstrap_with_prometheus(&lab, Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?)?;
+    eventually("the agent's metrics arrive", || Ok(!query_prometheus(&lab, "etcd_server_has_leader")?.is_empty()))?;
+    let write = format!("curl -s -o /dev/null -w '%{{http_code}}' -d x {}:9090/api/v1/write", lab.controller_address());
+    assert_eq!(run_on(&lab, "a1", &write)?, "401");
+    Ok(())
 }
 
 #[test]
