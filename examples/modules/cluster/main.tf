@@ -21,6 +21,9 @@ resource "etcd_cluster" "this" {
   recovery            = var.recovery
   restore             = var.restore
   tls                 = var.tls
+
+  advertise_to_clients = var.advertise_to_clients
+  preflight            = var.data_dir == null ? null : { data_dir = var.data_dir }
 }
 
 resource "etcd_member" "this" {
@@ -30,6 +33,7 @@ resource "etcd_member" "this" {
   version  = var.etcd_version
   binary   = var.etcd_binary
   config   = var.etcd_config
+  data_dir = var.data_dir
   metrics  = var.metrics
 
   allow_downgrade = var.allow_downgrade

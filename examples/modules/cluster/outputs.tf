@@ -39,3 +39,8 @@ output "near_endpoints" {
   value       = etcd_cluster.this.near_endpoints
   depends_on  = [etcd_member.this]
 }
+
+output "scrape_targets" {
+  description = "Each network's list of targets for Prometheus' `file_sd_configs`. Empty without `metrics`."
+  value       = { for name, member in etcd_member.this : var.servers[name].network => member.scrape_target... if var.metrics != null }
+}

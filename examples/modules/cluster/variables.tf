@@ -1,3 +1,9 @@
+variable "advertise_to_clients" {
+  description = "`advertise_to_clients` of `etcd_cluster`: what the members advertise to clients that follow the member list, such as Patroni."
+  type        = string
+  default     = null
+}
+
 variable "allow_downgrade" {
   description = "`allow_downgrade` of `etcd_member`: permits a downgrade to the previous minor version."
   type        = bool
@@ -8,6 +14,12 @@ variable "client_name" {
   description = "The common name of the client certificate, which is etcd's user if RBAC is enabled."
   type        = string
   default     = "client"
+}
+
+variable "data_dir" {
+  description = "`data_dir` of `etcd_member`, which the preflight then measures."
+  type        = string
+  default     = null
 }
 
 variable "deletion_protection" {

@@ -88,6 +88,33 @@ pub(crate) fn readme_usage_hcl(more: &str) -> Result<String> {
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
+fn the_module_passes_on_its_inputs_and_is_imported_as_its_readme_says() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("module-import")).only_hosts(&["a1"]).start()?;
+    prepare_host(&lab, "a1")?;
+    let terraform = module_work_dir(&lab)?;
+    let inputs =
+        "advertise_to_clients = \"private_addresses\"\ndata_dir = \"/srv/etcd\"\nmetrics = { listen = \"private\" }";
+    let usage = readme_usage_hcl(inputs)?.replace("b1 = {", "# {").replace("c1 = {", "# {");
+    let a1 = usage.lines().find(|line| line.contains("a1 = {")).unwrap_or_default();
+    let text = format!(
+        "{usage}\nlocals {{\nservers = {{\n{a1}\n}}\n}}\noutput \"targets\" {{ value = module.etcd.scrape_targets }}\n"
+    );
+    terraform.converge(&text)?;
+    assert_eq!(terraform.output_value("targets")?["site-a"][0]["targets"][0], "10.0.0.11:2381");
+    let listed = lab.exec("a1", "ls /srv/etcd/member/wal && etcdctl-main member list")?.ok()?;
+    ensure!(listed.contains("https://10.0.0.11:2379"), "{listed}");
+
+    let mut section = PageSection::of_page("examples/modules/cluster/README.md", "Import a cluster")?;
+    terraform.run_shell("rm terraform.tfstate*")?.ok()?;
+    terraform.write_file("main.tf", &(text + &section.next_block("hcl")?))?;
+    let output =
+        terraform.run_shell(&section.next_block("shell")?.replace("apply", "apply -auto-approve -no-color"))?.ok()?;
+    ensure!(output.contains("3 imported, 0 added"), "{output}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_module_takes_the_five_steps_before_production() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("production")).only_hosts(&["a1", "a2", "b1", "c1"]).start()?;
     THREE_HOSTS.iter().try_for_each(|host| prepare_host(&lab, host))?;
