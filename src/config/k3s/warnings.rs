@@ -88,7 +88,7 @@ impl From<K3sWarning<'_>> for Diagnostic {
             K3sWarning::OwnCaKept { server, paths } => {
                 let detail = format!(
                     "The server has left a cluster that lives on, so the token and the keys that k3s made there are deleted. These files of your own \
-                     CA stay, since they may be the only copy:\n\n  {}\n\nWhoever has their keys can issue certificates for the cluster. Move them to \
+                     CA stay, since they may be the only copy:\n\n  {}\n\nAnyone with their keys can issue certificates for the cluster. Move them to \
                      a safe place. This finds them on the server:\n\n  sudo find -L /var/lib/rancher -name 'root-ca.*' -o -name 'intermediate-ca.*'",
                     paths.join("\n  ")
                 );

@@ -158,7 +158,7 @@ proptest! {
 }
 
 #[test]
-fn only_a_former_private_address_is_kept_out_of_arp() {
+fn only_an_old_private_address_is_kept_out_of_arp() {
     let assigned = assigned_addresses(&[("a2", "10.0.0.99")]);
     let translation =
         K3sAddressTranslation::new(&topology(servers_with_overlapping_ips()), pool(), &assigned, &[]).unwrap();
