@@ -24,7 +24,8 @@ use crate::host::ShellFragment;
 
 /// The shell functions `config_read KEY FILE`, `config_value KEY FILE`, `read_data_dir ETC` and `locate_data CLUSTER`,
 /// which read values and the data directory from a member's configuration file.
-pub const READ_CONFIG_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("config/value.sh"), &[]);
+pub const READ_CONFIG_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("config/value.sh"), &[super::wal::HAS_WAL_FUNCTION]);
 
 /// The option of etcd that limits the size of its database.
 pub const QUOTA_OPTION: &str = "quota-backend-bytes";

@@ -227,7 +227,7 @@ async fn plan_line_counts(servers: usize) -> Option<(usize, usize)> {
     // The cluster lists each member's address for every other one, and both kinds of endpoints for each network.
     let cluster = plan.split("\n  # ").filter(|block| block.starts_with("etcd_cluster."));
     let cluster: usize = cluster.map(|block| block.lines().count()).sum();
-    assert!(cluster < 126 + servers * (23 + 4 * servers), "{cluster}");
+    assert!(cluster < 128 + servers * (23 + 4 * servers), "{cluster}");
     Some((members.iter().sum(), plan.lines().count() - cluster))
 }
 

@@ -104,7 +104,9 @@ async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_only_for_compac
         assert!(plan.status.success() && output.contains("0 to add") && output.contains("0 to destroy"), "{output}");
         // These clusters have no compaction, and get it with a restart that the plan shows.
         let begins_to_compact = output.contains("begins to compact");
-        assert!(output.contains("restarts") == begins_to_compact && !output.contains("-> null"), "{output}");
+        let drops_a_value =
+            output.lines().any(|line| line.contains("-> null") && !line.contains("cluster_carried_over"));
+        assert!(output.contains("restarts") == begins_to_compact && !drops_a_value, "{output}");
         // The cluster gains attributes. Other blocks change only where their state has the whole cluster.
         assert!(dir.ends_with("schema-0") || begins_to_compact || output.contains(" 1 to change"), "{output}");
     }

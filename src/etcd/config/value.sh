@@ -17,7 +17,7 @@ config_value() { config_read "$1" "$2"; printf '%s\n' "$configured"; }
 read_data_dir() { config_read data-dir "$1/etcd.yaml"; }
 # is_prepared DATA: whether a default data directory has data, or a disk or a link is there for it, if only in fstab or a mount unit.
 is_prepared() {
-  [ -d "$1/member/wal" ] || [ -L "$1" ] || [ -L "${1%/*}" ] ||
+  has_log "$1" || [ -L "$1" ] || [ -L "${1%/*}" ] ||
     { awk '$1 !~ /^#/ { print $2 }' /etc/fstab || true; mount_units; cut -d ' ' -f 5 /proc/self/mountinfo; } 2>/dev/null |
     grep -qxE "(${1%/*}/*|$1(/.*)?)"
 }
@@ -25,5 +25,5 @@ is_prepared() {
 locate_data() {
   read_data_dir "/etc/etcd/$1"
   data=${configured:-/var/lib/etcd-members/$1}
-  if [ -z "$configured" ] && [ ! -d "$data/member/wal" ] && is_prepared "/var/lib/etcd/$1"; then data=/var/lib/etcd/$1; fi
+  if [ -z "$configured" ] && ! has_log "$data" && is_prepared "/var/lib/etcd/$1"; then data=/var/lib/etcd/$1; fi
 }
