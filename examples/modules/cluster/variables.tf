@@ -85,7 +85,7 @@ variable "s3_secret_key" {
 }
 
 variable "servers" {
-  description = "The servers by name, with these arguments of `etcd_server`."
+  description = "The servers by name, with these arguments of `etcd_server`, and `data_dir` for one server's member."
   type = map(object({
     network          = string
     private_address  = string
@@ -96,6 +96,7 @@ variable "servers" {
     egress_addresses = optional(list(string))
     peer_port        = optional(number)
     client_port      = optional(number)
+    data_dir         = optional(string)
     ssh = optional(object({
       host     = optional(string)
       port     = optional(number)

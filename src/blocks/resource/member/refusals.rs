@@ -106,7 +106,8 @@ impl From<MemberBlockRefusal<'_>> for Diagnostic {
                     "The member has data_dir {old_dir:?}, but the configuration has {new_dir:?}, which would replace the member. If all members change, \
                      all would be replaced at once, and the cluster's data would be moved aside. This step changed nothing. `-replace` does not get past \
                      this check. Change `data_dir` of one member at a time, and run:\n\n  terraform taint 'ADDRESS'\n  terraform apply\n\nADDRESS is \
-                     the address of this etcd_member. The member leaves the cluster, and joins again with the new directory."
+                     the address of this etcd_member. The member leaves the cluster, and joins again with the new directory. The only member \
+                     of a cluster can't leave, so add a second server first."
                 );
                 Diagnostic::error("The data directory of a member can't be changed in place", detail)
                     .at(MEMBER.data_dir())
