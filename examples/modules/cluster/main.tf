@@ -33,7 +33,7 @@ resource "etcd_member" "this" {
   version  = var.etcd_version
   binary   = var.etcd_binary
   config   = var.etcd_config
-  data_dir = each.value.data_dir == null ? var.data_dir : each.value.data_dir
+  data_dir = lookup(var.data_dirs, each.key, var.data_dir)
   metrics  = var.metrics
 
   allow_downgrade = var.allow_downgrade

@@ -22,6 +22,12 @@ variable "data_dir" {
   default     = null
 }
 
+variable "data_dirs" {
+  description = "The `data_dir` of single members by server, in place of the common one."
+  type        = map(string)
+  default     = {}
+}
+
 variable "deletion_protection" {
   description = "`deletion_protection` of `etcd_cluster`: refuses plans that would destroy the cluster."
   type        = bool
@@ -85,7 +91,7 @@ variable "s3_secret_key" {
 }
 
 variable "servers" {
-  description = "The servers by name, with these arguments of `etcd_server`, and `data_dir` for one server's member."
+  description = "The servers by name, with these arguments of `etcd_server`."
   type = map(object({
     network          = string
     private_address  = string
@@ -96,7 +102,6 @@ variable "servers" {
     egress_addresses = optional(list(string))
     peer_port        = optional(number)
     client_port      = optional(number)
-    data_dir         = optional(string)
     ssh = optional(object({
       host     = optional(string)
       port     = optional(number)

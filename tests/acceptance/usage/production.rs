@@ -95,7 +95,8 @@ fn the_module_passes_on_its_inputs_and_is_imported_as_its_readme_says() -> Resul
     let inputs =
         "advertise_to_clients = \"private_addresses\"\ndata_dir = \"/srv/etcd\"\nmetrics = { listen = \"private\" }";
     let usage = readme_usage_hcl(inputs)?.replace("b1 = {", "# {").replace("c1 = {", "# {");
-    let usage = usage.replace("a1 = {", "a1 = { data_dir = \"/srv/own\",");
+    let own_dir = "data_dirs = { \"a1\" = \"/srv/own\" }\n";
+    let usage = usage.replace("data_dir = ", &format!("{own_dir}data_dir = "));
     let a1 = usage.lines().find(|line| line.contains("a1 = {")).unwrap_or_default();
     let text = format!(
         "{usage}\nlocals {{\nservers = {{\n{a1}\n}}\n}}\noutput \"targets\" {{ value = module.etcd.scrape_targets }}\n"
@@ -104,7 +105,7 @@ fn the_module_passes_on_its_inputs_and_is_imported_as_its_readme_says() -> Resul
     assert_eq!(terraform.output_value("targets")?["site-a"][0]["targets"][0], "10.0.0.11:2381");
     let listed = lab.exec("a1", "ls /srv/own/member/wal && etcdctl-main member list")?.ok()?;
     ensure!(listed.contains("https://10.0.0.11:2379"), "{listed}");
-    terraform.write_file("main.tf", &text.replace("data_dir = \"/srv/own\",", ""))?;
+    terraform.write_file("main.tf", &text.replace(own_dir, ""))?;
     terraform.run_with_codes("plan", &[])?.expect_refusal("member-data-dir-changed", &["/srv/etcd"])?;
 
     let mut section = PageSection::of_page("examples/modules/cluster/README.md", "Import a cluster")?;
