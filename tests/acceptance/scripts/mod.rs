@@ -44,7 +44,11 @@ fn without_chance(text: &str) -> String {
             kept.push_str(if continues { "" } else { "<base64>\n" });
             continue;
         }
-        let mut rest = line;
+        // As in `2036-01-31T12:00:00Z`.
+        let is_expiry = |word: &&str| word.len() == 20 && word.starts_with("20") && word.ends_with('Z');
+        let line =
+            line.split([' ', '\'']).find(is_expiry).map_or(line.to_owned(), |expiry| line.replace(expiry, "<time>"));
+        let mut rest = line.as_str();
         while !rest.is_empty() {
             let end = rest.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(rest.len());
             let (word, after) = rest.split_at(end);

@@ -95,12 +95,13 @@ pub(crate) fn age_peer_certificates(fixture: &ClusterFixture) -> Result<()> {
     reissue_on_all_members(fixture, "peer", "peer", 10)
 }
 
-/// Shell text that reissues the certificate `file` of the current directory with `days` days left. `$d` must contain
+/// Shell text that ages the certificate `file` of the current directory to `days` days left. `$d` must contain
 /// the CA.
 pub(crate) fn reissue_script(file: &str, days: i32) -> String {
     format!(
         "openssl x509 -x509toreq -in {file}.crt -signkey {file}.key -copy_extensions copyall -out $d/r 2>/dev/null; \
-         openssl x509 -req -in $d/r -CA $d/ca.crt -CAkey $d/ca.key -days {days} -copy_extensions copyall -out $d/c 2>/dev/null; \
+         openssl x509 -req -in $d/r -CA $d/ca.crt -CAkey $d/ca.key -days {days} -set_serial 0x$(openssl x509 -in {file}.crt -noout -serial | cut -d = -f 2) \
+         -copy_extensions copyall -out $d/c 2>/dev/null; \
          cat $d/c >{file}.crt; rm -r $d; openssl x509 -in {file}.crt -noout -checkend 2592000 || true"
     )
 }
