@@ -14,7 +14,7 @@ use crate::config::schema::durations::{CONNECT_TIMEOUT_RANGE, DurationRange, KEE
 use crate::config::schema::server::SERVER;
 pub use crate::config::schema::server::{BastionOverrides, SshOverrides};
 use crate::host::login::known_hosts::DEFAULT_PORT;
-use crate::host::platform::{system_known_hosts, with_home};
+use crate::host::platform::{local_path, system_known_hosts};
 use crate::host::{Host, HostKey, HostKeyPolicy, RunError, Secret, SshTarget, Sudo};
 use crate::input::KeyTextError;
 use crate::plugin::value::Value;
@@ -323,9 +323,9 @@ impl SshConfig {
 
     fn host_key_policy(&self, openssh: Option<&OpenSshHostSettings>, pinned_key: Option<String>) -> HostKeyPolicy {
         let known_hosts = match (&self.known_hosts_file, openssh) {
-            (Some(file), _) => vec![with_home(file)],
+            (Some(file), _) => vec![local_path(file)],
             (None, Some(openssh)) => openssh.known_hosts.clone(),
-            (None, None) => vec![with_home("~/.ssh/known_hosts"), system_known_hosts()],
+            (None, None) => vec![local_path("~/.ssh/known_hosts"), system_known_hosts()],
         };
         if self.host_key_checking.as_deref() == Some("accept_new") {
             HostKeyPolicy::AcceptNew { known_hosts, pinned_key }

@@ -31,19 +31,16 @@ fn said_at(diagnostics: &[pb::Diagnostic], path: &str) -> String {
 #[derive(Clone, Copy, Debug)]
 enum Outcome {
     Accepted,
-    /// With a warning that has these words.
-    Warned(&'static str),
     /// With an error that has these words.
     Refused(&'static str),
 }
-use Outcome::{Accepted, Refused, Warned};
+use Outcome::{Accepted, Refused};
 
 impl Outcome {
     #[track_caller]
     fn assert(self, said: &str, case: &str) {
         let is_met = match self {
             Accepted => said.is_empty(),
-            Warned(words) => said.contains(words) && !said.contains("error: "),
             Refused(words) => said.contains(words) && said.contains("error: "),
         };
         assert!(is_met, "{case}: not {self:?}: {said}");
@@ -53,7 +50,7 @@ impl Outcome {
 const EMPTY: Outcome = Refused("`null`");
 const NEWLINE: Outcome = Refused("trimspace");
 const TILDE: Outcome = Refused("`~` is not expanded");
-const RELATIVE: Outcome = Warned("server-path-relative");
+const RELATIVE: Outcome = Refused("Write the absolute path");
 
 #[tokio::test]
 async fn only_values_that_can_only_fail_are_refused() {
@@ -64,7 +61,7 @@ async fn only_values_that_can_only_fail_are_refused() {
         ("etcd_cluster", "preflight.data_dir", "", Accepted),
         ("etcd_cluster", "preflight.data_dir", "/srv/etcd\n", Accepted),
         ("etcd_cluster", "preflight.data_dir", "data", RELATIVE),
-        ("etcd_cluster", "preflight.data_dir", "~/data", RELATIVE),
+        ("etcd_cluster", "preflight.data_dir", "~/data", TILDE),
         // A cluster that exists ignores `restore`.
         ("etcd_cluster", "restore.snapshot_file", "", Accepted),
         ("etcd_member", "binary.upload", "", EMPTY),
@@ -81,8 +78,8 @@ async fn only_values_that_can_only_fail_are_refused() {
         ("etcd_key", "value", "", Accepted),
         ("etcd_key_prefix", "prefix", "/app\n", Accepted),
         ("etcd_snapshot", "path", "~/s.db", Accepted),
-        ("etcd_k3s_cluster", "token", "", Warned("k3s-token-empty")),
-        ("etcd_k3s_cluster", "token_wo", "", Warned("k3s-token-empty")),
+        ("etcd_k3s_cluster", "token", "", Refused("no secret to join with")),
+        ("etcd_k3s_cluster", "token_wo", "", Refused("no secret to join with")),
         ("etcd_k3s_cluster", "token", "secret\n", Accepted),
         ("etcd_k3s_cluster", "datastore.ca_file", "", Accepted),
         ("etcd_k3s_cluster", "datastore.ca_file", "~/ca.crt", TILDE),
@@ -127,20 +124,6 @@ async fn an_empty_ca_key_is_refused_where_it_would_be_read() {
     let config = minimal_config_with(&certificate.schema.attributes, &[key], "");
     Accepted.assert(&said_at(&validation_diagnostics(&mut client, &certificate, &config).await, key), key);
     EMPTY.assert(&said_at(&plan_diagnostics(&mut client, &certificate, &config).await, key), key);
-}
-
-#[tokio::test]
-async fn a_tilde_is_refused_if_the_preflight_would_measure_it() {
-    let mut client = client_for(provider()).await;
-    let cluster = block_with("etcd_cluster", "preflight");
-    for (disk, is_refused) in [(Value::Null, true), (false.into(), false)] {
-        let mut config = minimal_config_with(&cluster.schema.attributes, &["preflight", "disk"], disk);
-        let mut preflight = config.entry("preflight").clone();
-        preflight.set_entry("data_dir", "~/data");
-        config.set_entry("preflight", preflight);
-        let said = said_at(&plan_diagnostics(&mut client, &cluster, &config).await, "preflight.data_dir");
-        assert_eq!(said.contains("`~` is not expanded"), is_refused, "{said}");
-    }
 }
 
 /// An object with these values at their dotted paths. `None` is a null.

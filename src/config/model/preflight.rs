@@ -35,16 +35,6 @@ impl PreflightModel {
     }
 }
 
-/// Refuses a `data_dir` with a leading `~`, if the plan has the disk of a new server measured.
-pub fn check_measured_data_dir(prior: &Value, planned: &Value) -> Option<Diagnostic> {
-    let is_new = |name: &String| prior.get(CLUSTER.servers()).entry(name).is_null();
-    let adds_server = prior.is_null() || planned.known(CLUSTER.servers())?.keys().any(is_new);
-    let is_measured = planned.get(CLUSTER.preflight()).entry(DISK.name);
-    let data_dir = CLUSTER.preflight().data_dir();
-    let error = checks::check_no_tilde_on_server(planned.get(data_dir))?;
-    (adds_server && matches!(is_measured, Value::Null | Value::Bool(true))).then(|| error.at(data_dir))
-}
-
 /// The servers that stay on their machine while the plan changes their peer port.
 pub fn servers_with_new_peer_port(prior: &Value, planned: &Value) -> BTreeSet<String> {
     let servers = planned.known(CLUSTER.servers()).into_iter().flatten();

@@ -3,9 +3,8 @@
 use std::ops::RangeBounds;
 
 use crate::config::schema::durations::SNAPSHOT_MAX_AGE_RANGE;
-use crate::config::schema::warnings::ValueWarning;
 use crate::etcd::snapshot::encryption::is_valid_age_public_key;
-use crate::host::platform::{directory_named_tilde, local_path};
+use crate::host::platform::local_path;
 use crate::input;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -95,40 +94,20 @@ pub(crate) fn check_not_empty(value: &Value) -> Option<Diagnostic> {
     TextFlaw::of(value.as_str()?).filter(|flaw| *flaw == TextFlaw::Empty).map(TextFlaw::error)
 }
 
-/// Checks a path on the machine that runs Terraform. Its reader reports a file that is missing.
-pub(super) fn check_local_path(value: &Value) -> Option<Diagnostic> {
-    check_not_file_contents(value).or_else(|| directory_named_tilde_warning(value.as_str()?))
-}
-
 /// Checks the path of a program to upload, which the same apply may create.
 pub(super) fn check_upload_path(value: &Value) -> Option<Diagnostic> {
     let path = value.as_str()?;
-    check_not_file_contents(value)
-        .or_else(|| TextFlaw::of_local_path(path, &local_path(path)).map(TextFlaw::error))
-        .or_else(|| directory_named_tilde_warning(path))
+    check_not_file_contents(value).or_else(|| TextFlaw::of_local_path(path, &local_path(path)).map(TextFlaw::error))
 }
 
-pub(super) fn directory_named_tilde_warning(path: &str) -> Option<Diagnostic> {
-    directory_named_tilde(path).map(|directory| ValueWarning::DirectoryNamedTilde { directory }.into())
-}
-
-/// Checks a path on a server that may be relative. An empty one passes, since it works for some readers.
+/// Checks a path on a server. An empty one passes, since it works for some readers.
 pub(super) fn check_server_path(value: &Value) -> Option<Diagnostic> {
-    check_not_file_contents(value)
-        .or_else(|| check_no_tilde_on_server(value))
-        .or_else(|| relative_server_path_warning(value))
-}
-
-/// Refuses a leading `~` in a path on a server, where nothing expands it.
-pub(crate) fn check_no_tilde_on_server(value: &Value) -> Option<Diagnostic> {
-    let path = value.as_str().filter(|path| path.starts_with('~'))?;
-    let detail = format!("{path:?} is a path on the server, where `~` is not expanded. Write the absolute path.");
-    Some(Diagnostic::error("Invalid path", detail))
-}
-
-pub(super) fn relative_server_path_warning(value: &Value) -> Option<Diagnostic> {
-    let path = value.as_str().filter(|path| !path.is_empty() && !path.starts_with('/'))?;
-    Some(ValueWarning::ServerPathRelative { path }.into())
+    check_not_file_contents(value).or_else(|| {
+        let path = value.as_str().filter(|path| !path.is_empty() && !path.starts_with('/'))?;
+        let tilde = if path.starts_with('~') { ", where `~` is not expanded" } else { "" };
+        let detail = format!("{path:?} is a path on the server{tilde}. Write the absolute path.");
+        Some(Diagnostic::error("Invalid path", detail))
+    })
 }
 
 /// Refuses a path attribute that holds a file's contents instead of a path. The message omits the value, which may be a
@@ -152,8 +131,6 @@ mod tests {
     use std::io::Write as _;
     use std::path::Path;
 
-    use super::*;
-    use crate::config::schema::snapshot::check_directory;
     use crate::store::destination::SnapshotDestination;
     use crate::store::store_selection::Stores;
 
@@ -179,27 +156,20 @@ mod tests {
 
     /// The test runs itself again, as a process with its own home directory and working directory.
     #[tokio::test]
-    async fn a_tilde_is_the_home_directory_unless_a_directory_has_that_name() {
+    async fn a_tilde_is_the_home_directory_even_beside_a_directory_of_that_name() {
         let Some(home) = std::env::var_os("HOME_OF_TILDE_TEST") else {
             let [home, work] = [(); 2].map(|()| tempfile::tempdir().unwrap());
             let mut test = std::process::Command::new(std::env::current_exe().unwrap());
-            test.arg("a_tilde_is_the_home_directory_unless").current_dir(&work);
+            test.arg("a_tilde_is_the_home_directory_even").current_dir(&work);
             let ran = test.envs([("HOME", home.path()), ("HOME_OF_TILDE_TEST", home.path())]).output().unwrap();
             assert!(ran.status.success() && work.path().join("~").is_dir(), "{ran:?}");
             return;
         };
-        let warnings =
-            || [check_local_path(&"~/s.db".into()), check_upload_path(&"~/etcd".into()), check_directory(&"~".into())];
         let literal = std::env::current_dir().unwrap().join("~");
         assert_snapshots_go_to(home.as_ref()).await;
         assert!(!literal.exists());
-        assert_eq!(warnings(), [None, None, None]);
 
         std::fs::create_dir(&literal).unwrap();
-        assert_snapshots_go_to(&literal).await;
-        for warning in warnings().map(Option::unwrap) {
-            assert_eq!(warning.code, Some("directory-named-tilde"));
-            assert!(warning.detail.contains(literal.to_str().unwrap()), "{warning:?}");
-        }
+        assert_snapshots_go_to(home.as_ref()).await;
     }
 }

@@ -208,7 +208,7 @@ attributes! {
     pub struct PreflightModel as PREFLIGHT {
         /// The data directory that the preflight checks. Set it if the members have a custom `data_dir`. Default:
         /// `default_data_dir`.
-        pub data_dir: Option<String> [check(check_preflight_data_dir)],
+        pub data_dir: Option<String> [check(checks::check_server_path)],
     } + {
         /// By the names of the checks.
         #[serde(flatten)]
@@ -220,7 +220,7 @@ attributes! {
     pub struct RestoreModel {
         /// The snapshot to restore: a file on the machine that runs Terraform, or `s3://bucket/key`. It may be
         /// compressed with gzip. If it is encrypted, the provider needs `age_identity`.
-        pub snapshot_file: String [required, check(checks::check_local_path)],
+        pub snapshot_file: String [required, check(checks::check_not_file_contents)],
         /// The amount to add to the snapshot's revision. All earlier revisions are marked as compacted, so clients that
         /// watch the cluster notice the rollback. Kubernetes needs that. Use a number above the count of lost
         /// revisions, and at most `1000000000000000`. `0` keeps the snapshot's revision, and is the only value for etcd
@@ -248,7 +248,7 @@ attributes! {
         /// The snapshot to roll back to: a file on the machine that runs Terraform, or `s3://bucket/key`. It has to be
         /// known in the plan. A rollback ends the cluster even if it is healthy, and runs only while the state has the
         /// token that `accept_data_loss` names.
-        pub snapshot_file: Option<String> [check(checks::check_local_path)],
+        pub snapshot_file: Option<String> [check(checks::check_not_file_contents)],
         /// The servers that are permanently lost. They must no longer be in `servers`. Default: none, which is right if
         /// all servers respond and members have only lost their data.
         pub lost: Option<BTreeSet<String>> [with_type(Type::List(Box::new(Type::String)))],
@@ -373,11 +373,6 @@ pub fn check_advertise_to_clients(value: &Value) -> Option<Diagnostic> {
     from_value::<AdvertisedClientUrlKind>(value)
         .err()
         .map(|_| Diagnostic::error("Invalid advertise_to_clients", detail))
-}
-
-/// A leading `~` fails only if the disk is measured, so the plan refuses that.
-fn check_preflight_data_dir(value: &Value) -> Option<Diagnostic> {
-    checks::check_not_file_contents(value).or_else(|| checks::relative_server_path_warning(value))
 }
 
 fn check_extra_names(value: &Value) -> Option<Diagnostic> {

@@ -7,7 +7,6 @@ use serde::Deserialize;
 use super::checks;
 use super::cluster::CLUSTER;
 use super::server::ServerModel;
-use super::warnings::ValueWarning;
 use crate::config::declare::attributes;
 use crate::config::schema::download_password::DOWNLOAD;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
@@ -307,7 +306,9 @@ fn check_service(value: &Value) -> Option<Diagnostic> {
 }
 
 fn check_token(value: &Value) -> Option<Diagnostic> {
-    value.as_str()?.trim().is_empty().then(|| ValueWarning::EmptyK3sToken.into())
+    let detail = "An empty token gives the servers no secret to join with. For a new cluster, set a secret, or `null` for a random token. For a \
+        running cluster, set the token that k3s has made, which is in /var/lib/rancher/k3s/server/token on each server.";
+    value.as_str()?.trim().is_empty().then(|| Diagnostic::error("The k3s token is empty", detail))
 }
 
 /// Checks a file of `datastore`. k3s takes an empty path for none.

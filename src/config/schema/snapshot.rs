@@ -75,11 +75,10 @@ attributes! {
 /// Checks the path of a snapshot directory, on this machine or in a bucket.
 pub fn check_directory(value: &Value) -> Option<Diagnostic> {
     check_snapshot_path(value, "Invalid directory")
-        .or_else(|| checks::directory_named_tilde_warning(&store::join(value.as_str()?, "")))
 }
 
 fn check_file(value: &Value) -> Option<Diagnostic> {
-    check_snapshot_path(value, "Invalid path").or_else(|| checks::directory_named_tilde_warning(value.as_str()?))
+    check_snapshot_path(value, "Invalid path")
 }
 
 fn check_snapshot_path(value: &Value, summary: &str) -> Option<Diagnostic> {

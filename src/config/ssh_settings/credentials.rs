@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::openssh_config::{IdentityAgent, OpenSshHostSettings};
 use super::openssh_paths::path_with_suffix;
 use super::{SshConfig, SshConfigError};
-use crate::host::platform::{has_agent, with_home};
+use crate::host::platform::{has_agent, local_path};
 use crate::host::{Credential, LoginIdentity, Secret};
 use crate::input;
 
@@ -231,7 +231,7 @@ impl SshConfig {
             certificates: Vec::new(),
         }));
         if let Some(file) = &self.private_key_file {
-            let path = with_home(file);
+            let path = local_path(file);
             let key = ConfiguredLoginKey::read(&path, std::iter::once(path_with_suffix(&path, "-cert.pub")));
             keys.push(
                 key.map_err(|source| SshConfigError::KeyFileUnreadable { path: path.display().to_string(), source })?,

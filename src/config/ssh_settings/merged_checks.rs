@@ -5,7 +5,7 @@ use super::{SSH, SshConfig};
 use crate::config::field::Field;
 use crate::config::schema::checks::TextFlaw;
 use crate::config::schema::server::SERVER;
-use crate::host::platform::with_home;
+use crate::host::platform::local_path;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
@@ -34,7 +34,7 @@ impl MergedSetting<'_> {
     }
 
     fn check_file(self) -> Option<Diagnostic> {
-        TextFlaw::of_local_path(self.text, &with_home(self.text)).map(|flaw| self.error(flaw))
+        TextFlaw::of_local_path(self.text, &local_path(self.text)).map(|flaw| self.error(flaw))
     }
 }
 

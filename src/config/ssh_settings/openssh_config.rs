@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::SshConfigError;
 use super::openssh_paths::{self as paths, path_with_suffix};
 use crate::host::login::known_hosts::DEFAULT_PORT;
-use crate::host::platform::with_home;
+use crate::host::platform::local_path;
 use crate::host::server_text_sanitizing::to_single_line;
 
 /// The user's configuration file, which ssh reads without `-F`, together with the system-wide one.
@@ -56,7 +56,7 @@ impl IdentityAgent {
         match value {
             "none" => Self::None,
             "SSH_AUTH_SOCK" => Self::FromEnvironment,
-            path => Self::AtSocket(with_home(&expand_environment_variables(path))),
+            path => Self::AtSocket(local_path(&expand_environment_variables(path))),
         }
     }
 }
@@ -110,7 +110,7 @@ fn run_ssh_to_print_config(file: &str, query: &HostQuery, option: Option<&str>) 
     let mut ssh = Command::new("ssh");
     ssh.arg("-G");
     if file != DEFAULT_CONFIG_FILE {
-        ssh.arg("-F").arg(with_home(file));
+        ssh.arg("-F").arg(local_path(file));
     }
     if let Some(option) = option {
         ssh.arg("-o").arg(option);
@@ -220,7 +220,7 @@ impl OpenSshHostSettings {
                 Some('n') => text.push_str(original_host),
                 Some('p') => text.push_str(&port),
                 Some('r') => text.push_str(self.user.as_deref().unwrap_or("root")),
-                Some('d') => text.push_str(&with_home("~/").to_string_lossy()),
+                Some('d') => text.push_str(&local_path("~/").to_string_lossy()),
                 Some('k') => text.push_str(self.host_key_alias.as_deref().unwrap_or(original_host)),
                 Some('u') => text.extend(
                     ["USER", "LOGNAME", "USERNAME"].into_iter().find_map(|variable| std::env::var(variable).ok()),

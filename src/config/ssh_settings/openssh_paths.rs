@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::host::platform::with_home;
+use crate::host::platform::local_path;
 
 /// Separates the paths that `ssh -G` is given to expand.
 const PATH_LIST_SEPARATOR: &str = " /| ";
@@ -12,9 +12,9 @@ const PATH_LIST_SEPARATOR: &str = " /| ";
 pub(super) fn resolve(path: &str) -> PathBuf {
     if cfg!(windows) {
         let program_data = std::env::var("ProgramData").unwrap_or_else(|_| r"C:\ProgramData".to_owned());
-        return with_home(&as_windows_path(path, &program_data));
+        return local_path(&as_windows_path(path, &program_data));
     }
-    with_home(path)
+    local_path(path)
 }
 
 /// Git's ssh writes a drive as `/c/`, and Windows' own ssh prints a placeholder for `%ProgramData%`.

@@ -41,21 +41,20 @@ fn a_state_with_an_empty_token_is_destroyed_once_that_line_is_deleted() -> Resul
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_relative_preflight_directory_and_a_snapshot_at_home_work() -> Result<()> {
+fn a_snapshot_at_home_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("odd-paths")).only_hosts(&["a1"]).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let home = terraform.work_dir().join("home");
     std::fs::create_dir(&home)?;
     terraform.set_environment("HOME", &home.display().to_string());
-    let config = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_cluster("preflight", "{ data_dir = \"data\" }");
+    let config = Configuration::new(&lab, &["a1"], ETCD_VERSION)?;
     let snapshot = r#"
         resource "etcd_snapshot" "this" {
           cluster    = etcd_cluster.main
           path       = "~/s.db"
           depends_on = [etcd_member.this]
         }"#;
-    let output = terraform.converge(&(config.render() + snapshot))?;
-    ensure!(output.contains("server-path-relative"), "{output}");
+    terraform.converge(&(config.render() + snapshot))?;
     ensure!(home.join("s.db").is_file() && !terraform.work_dir().join("~").exists());
     Ok(())
 }

@@ -115,7 +115,6 @@ impl Resource for ClusterResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let mut refusals = self.connections.check_ssh_settings_of_cluster(&request.config);
-        refusals.extend(preflight::check_measured_data_dir(&request.prior, &request.config));
         let mut response = self.make_plan(request).await;
         response.diagnostics.append(refusals);
         response
