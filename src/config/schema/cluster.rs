@@ -253,9 +253,8 @@ attributes! {
         /// all servers respond and members have only lost their data.
         pub lost: Option<BTreeSet<String>> [with_type(Type::List(Box::new(Type::String)))],
         /// Confirms the data loss with this sentence, which the error shows if it is missing: `Recover <cluster> from
-        /// <survivor>, and lose the writes that only <lost> had`. The sentence `<cluster> goes on from <survivor>, and
-        /// what only <lost> had is lost` is accepted too. For a rollback, the sentence is `Roll back <cluster> to the
-        /// snapshot, and lose all later writes of the cluster with the token <token>`.
+        /// <survivor>, and lose the writes that only <lost> had`. For a rollback, the sentence is `Roll back <cluster>
+        /// to the snapshot, and lose all later writes of the cluster with the token <token>`.
         pub accept_data_loss: String [required, nullable],
     }
 

@@ -143,7 +143,7 @@ fn new_cas_shut_out_the_quorum_that_a_recovery_left_behind() -> Result<()> {
     terraform.write_config_and_init(&Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?.render())?;
     terraform.apply()?;
     lab.power_off_together(&hosts[1..])?;
-    let accepted = "main goes on from a1, and what only b1, c1 had is lost";
+    let accepted = "Recover main from a1, and lose the writes that only b1, c1 had";
     let recovery = format!("{{ survivor = \"a1\", lost = [\"b1\", \"c1\"], accept_data_loss = {accepted:?} }}");
     let alone = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?.with_cluster("recovery", recovery);
     terraform.write_file("main.tf", &alone.render())?;

@@ -318,7 +318,7 @@ fn advice_for_a_refused_bootstrap_works() -> Result<()> {
         run_on(&lab, host, "rm /etc/etcd/main/founding-permit")?;
     }
     user.assert_refused(&usual, &["\"Recover from quorum loss\" in the guide \"Disaster recovery\""])?;
-    let words = "main goes on from a1, and what only others had is lost";
+    let words = "Recover main from a1, and lose the writes that only other members had";
     let recovery = format!("{{ survivor = \"a1\", lost = [], accept_data_loss = {} }}", hcl_string(words));
     user.terraform.write_file("main.tf", &usual.with_cluster("recovery", recovery).render())?;
     user.terraform.apply()?;

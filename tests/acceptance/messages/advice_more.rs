@@ -23,7 +23,7 @@ use crate::takeover::plain_faults::import_ids;
 /// `accept_data_loss` sentence.
 fn with_recovery(configuration: &Configuration, survivor: &str, lost: &[&str]) -> Configuration {
     let whose = if lost.is_empty() { "others".to_owned() } else { lost.join(", ") };
-    let words = format!("main goes on from {survivor}, and what only {whose} had is lost");
+    let words = format!("Recover main from {survivor}, and lose the writes that only {whose} had");
     let recovery = format!("{{ survivor = {survivor:?}, lost = {lost:?}, accept_data_loss = {} }}", hcl_string(&words));
     configuration.clone().with_cluster("recovery", recovery)
 }

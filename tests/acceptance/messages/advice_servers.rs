@@ -122,7 +122,7 @@ fn advice_about_a_token_works() -> Result<()> {
     run_on(&lab, "a1", "systemctl stop etcd-main; rm -r /var/lib/etcd-members/main/member")?;
     let nameless = "systemctl stop etcd-main; rm -f /etc/etcd/main/token /etc/etcd/main/founded";
     run_on(&lab, "b1", nameless)?;
-    let words = "main goes on from c1, and what only others had is lost";
+    let words = "Recover main from c1, and lose the writes that only other members had";
     let recovery = format!("{{ survivor = \"c1\", lost = [], accept_data_loss = {} }}", hcl_string(words));
     let recovering = usual.clone().with_cluster("recovery", recovery);
     user.assert_refused(&recovering, &["Set `token` to a different value"])?;

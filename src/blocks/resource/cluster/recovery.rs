@@ -13,7 +13,7 @@ use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
 use crate::core::membership::data::loss_acknowledgement::{
-    is_recovery_acknowledged, required_recovery_acknowledgement, token_in_rollback_acknowledgement,
+    required_recovery_acknowledgement, token_in_rollback_acknowledgement,
 };
 use crate::core::membership::quorum;
 use crate::core::membership::recovery::{RecoveryRefusal, RecoveryRequest};
@@ -70,7 +70,7 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     // The acknowledgement of a rollback names the token, which only a plan has.
     let survivor = survivor?;
     let required_phrase = &required_recovery_acknowledgement(cluster, survivor, &lost);
-    if is_recovery_acknowledged(&model.accept_data_loss, cluster, survivor, &lost) {
+    if model.accept_data_loss == *required_phrase {
         return None;
     }
     Some(ClusterRefusal::RecoveryLossNotAccepted { survivor, required_phrase }.into())

@@ -23,12 +23,12 @@ fn cluster_with_recovery(survivor: &str, lost: &[&str], phrase: &str, servers: &
 const DATA_LOSS_ACKNOWLEDGEMENT: &str = "Recover main from a, and lose the writes that only b, c had";
 
 #[test]
-fn both_acknowledgement_wordings_confirm_the_same_recovery() {
+fn a_reworded_acknowledgement_repeats_no_recovery() {
     let released =
         cluster_with_recovery("a", &["b", "c"], "main goes on from a, and what only b, c had is lost", &["a"]);
     let plain = cluster_with_recovery("a", &["c", "b"], DATA_LOSS_ACKNOWLEDGEMENT, &["a"]);
-    assert_eq!((validate(&released), validate(&plain)), (None, None));
-    assert!(pending_recovery(&released, &plain).is_none() && pending_recovery(&plain, &released).is_none());
+    assert!(validate(&released).is_some() && validate(&plain).is_none());
+    assert!(pending_recovery(&released, &plain).is_none());
     assert!(pending_recovery(&plain, &cluster_with_recovery("a", &["d"], "", &["a"])).is_some());
 }
 
