@@ -41,19 +41,14 @@ impl RestartImpact {
     }
 
     /// The advice after a space, or nothing if writes continue.
-    pub(crate) fn outage_note(self) -> String {
-        if self == Self::Harmless { String::new() } else { format!(" {}", self.advice()) }
-    }
-
-    /// The sentences that end a warning.
-    pub(crate) fn advice(self) -> &'static str {
+    pub(crate) fn outage_note(self) -> &'static str {
         match self {
-            Self::Harmless => "No action is needed.",
+            Self::Harmless => "",
             Self::WritesStop => {
-                "The cluster has no server to spare, so writes stop during each restart. Apply when its clients can tolerate that."
+                " The cluster has no server to spare, so writes stop during each restart. Apply when its clients can tolerate that."
             }
             Self::WritesStopBeforeJoins => {
-                "Until the cluster has three voting members, writes stop during each restart. Apply when its clients can tolerate that."
+                " Until the cluster has three voting members, writes stop during each restart. Apply when its clients can tolerate that."
             }
         }
     }

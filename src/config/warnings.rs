@@ -523,10 +523,17 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 Diagnostic::warning(code, "A CA expires soon", detail).at(attribute_path.clone())
             }
             SharedWarning::PeersAndClientsShareCa { reason, severity } => {
+                let cure = match severity {
+                    Severity::Error => "",
+                    _ => {
+                        " To have the cluster create two CAs, remove `peer_ca_certificate` and `client_ca_certificate` from `tls`, set \
+                         `tls.ca_rotation` to a new value, and apply. \"Rotate the CAs\" in the guide \"TLS\" has the further steps."
+                    }
+                };
                 let detail = format!(
                     "Peers and clients have a CA in common: {reason}. With a shared CA, every client could act as a member of the cluster. Use two \
                      unrelated CAs. Or configure only the two intermediate CAs, without the CA that signed them: members trust an intermediate CA \
-                     directly."
+                     directly.{cure}"
                 );
                 let diagnostic = Diagnostic::warning(code, "Peers and clients need separate CAs", detail);
                 Diagnostic { severity, ..diagnostic }.at(CLUSTER.tls().client_ca_certificate())

@@ -147,19 +147,6 @@ impl InitSystem {
             Self::Systemd { .. } | Self::OpenRc { .. } => None,
         }
     }
-
-    /// Returns a message that explains why services run without the sandbox settings `omitted_settings`.
-    pub fn explain_missing_sandbox(&self, omitted_settings: &[String]) -> String {
-        match self {
-            Self::Systemd { .. } => format!(
-                "This container does not allow these sandbox settings: {}. To enable them, allow nesting for the container.",
-                omitted_settings.join(", ")
-            ),
-            Self::OpenRc { .. } | Self::Unsupported(_) => {
-                "OpenRC has no sandbox for files and system calls.".to_owned()
-            }
-        }
-    }
 }
 
 /// The init system that a script is rendered for.

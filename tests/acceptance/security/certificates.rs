@@ -71,7 +71,6 @@ fn check_ca_rotation(name: &str, one_way_ms: f64) -> Result<()> {
     ensure!(pki_file_checksums(&lab, &FIVE_HOSTS, "peer.crt")? == leaves, "certificates are issued in the second step");
 
     let output = fixture.terraform.apply_rotation_step().context("step 2")?;
-    ensure!(!output.contains("certificate-lifetime-extended"), "{output}");
     ensure!(member_start_times(&lab, &FIVE_HOSTS)? == both, "issuing needs no restart");
     for file in ["peer.crt", "peer-client.crt", "server.crt"] {
         ensure!(all_checksums_changed(&leaves, &pki_file_checksums(&lab, &FIVE_HOSTS, file)?), "{file} is the old one");

@@ -22,8 +22,7 @@ fn a_container_a_read_only_usr_and_selinux_are_supported() -> Result<()> {
     let programs = hcl_string(&cache_dir().join("etcd").join(ETCD_VERSION).display().to_string());
     let three =
         Configuration::new(&lab, &hosts, ETCD_VERSION)?.with_member("binary", format!("{{ upload = {programs} }}"));
-    let output = terraform.converge(&three.render())?;
-    ensure!(output.matches("weaker sandbox").count() == 1 && output.contains("Services on server a1"), "{output}");
+    terraform.converge(&three.render())?;
     let omits =
         |host| terraform.attributes(&format!("etcd_server.{host}")).map(|server| server["sandbox_omits"].to_string());
     ensure!(omits("a1")?.contains("ProtectSystem") && omits("b1")? == "null");
@@ -46,7 +45,7 @@ fn a_container_a_read_only_usr_and_selinux_are_supported() -> Result<()> {
     let changed = three
         .with_member("snapshots", "{ schedule = \"daily\" }")
         .with_member("config", "{ \"snapshot-count\" = \"20000\" }");
-    ensure!(!terraform.converge(&changed.render())?.contains("weaker sandbox"));
+    terraform.converge(&changed.render())?;
     for host in hosts {
         run_on(&lab, host, "systemctl start etcd-snapshot@main")?;
     }

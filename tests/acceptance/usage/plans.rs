@@ -113,9 +113,10 @@ fn a_restart_without_a_voter_to_spare_says_that_writes_stop() -> Result<()> {
         terraform.apply()?;
         let changed = usual.with_cluster("tls", "{ ca_rotation = \"2\", revoked = [\"5d1c\"] }");
         terraform.write_file("main.tf", &changed.render())?;
-        let plan = terraform.run_with_codes("plan", &[])?.expect_warning("member-restarts", &[])?.flat_text();
+        let plan = terraform.run_with_codes("plan", &[])?.expect_success()?;
+        ensure!(plan.warning_codes.contains("member-restarts") == (voters < 3), "{voters} voters: {plan}");
+        let plan = plan.flat_text();
         ensure!(plan.contains("writes stop during each restart") == (voters < 3), "{voters} voters: {plan}");
-        ensure!(plan.contains("one at a time. No action is needed") == (voters == 3), "{voters} voters: {plan}");
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use super::warnings::Warning;
 use crate::config::declare::object;
 use crate::config::field::Field;
 use crate::config::model::preflight::{PreflightModel, servers_needing_preflight};
+use crate::config::restart_impact::RestartImpact;
 use crate::config::schema::cluster::{CLUSTER, MEASURED, MEASURED_PAIR};
 use crate::config::schema::server::SERVER;
 use crate::core::membership::leadership;
@@ -84,9 +85,11 @@ fn plan_raft_timing(
     if measures_round_trips && (prior_timing.is_none() || may_add_network) {
         let mut unset_fields = RAFT_TIMING_ATTRIBUTES.to_vec();
         unset_fields.retain(|field| config.get(field).is_null());
-        if prior_timing.is_some() && !unset_fields.is_empty() {
+        let count = |block: &Value| block.known(CLUSTER.servers()).map_or(0, |servers| servers.len());
+        let impact = RestartImpact::of_voters(count(prior), count(planned));
+        if prior_timing.is_some() && !unset_fields.is_empty() && impact != RestartImpact::Harmless {
             let new_networks = new_networks.map(|networks| Vec::from_iter(networks).join(", "));
-            diagnostics.push(Warning::RaftTimingMayChange { new_networks }.into());
+            diagnostics.push(Warning::RaftTimingMayChange { new_networks, impact }.into());
         }
         for field in unset_fields {
             planned.set(field, Value::Unknown);

@@ -1,5 +1,6 @@
 //! The warnings of a cluster. `docs/guides/codes.md` lists their codes.
 
+use crate::config::restart_impact::RestartImpact;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::ClusterName;
@@ -44,6 +45,7 @@ pub(crate) enum Warning<'a> {
     #[strum(serialize = "timing-may-change")]
     RaftTimingMayChange {
         new_networks: Option<String>,
+        impact: RestartImpact,
     },
     ElectionTimeoutShort {
         longest_round_trip_ms: Option<f64>,
@@ -237,12 +239,13 @@ impl From<Warning<'_>> for Diagnostic {
                 };
                 Diagnostic::warning(code, "The CAs are being rotated", detail)
             }
-            Warning::RaftTimingMayChange { new_networks } => {
+            Warning::RaftTimingMayChange { new_networks, impact } => {
                 let names = new_networks.unwrap_or_else(|| "not known yet".to_owned());
                 let detail = format!(
                     "The cluster gets servers in new networks ({names}). The apply measures their round trips before it changes anything. If those are \
-                     longer than the current round trips, the apply raises heartbeat_interval and election_timeout, with a rolling restart. No action \
-                     is needed. To keep the current values instead, set both attributes explicitly."
+                     longer than the current round trips, the apply raises heartbeat_interval and election_timeout, with a rolling restart.{} To keep \
+                     the current values instead, set both attributes explicitly.",
+                    impact.outage_note()
                 );
                 Diagnostic::warning(code, "The timing of the members may change", detail)
             }

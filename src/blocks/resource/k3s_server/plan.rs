@@ -184,7 +184,7 @@ pub(super) fn dual_stack_error(prior: Option<&DecodedK3sServer>, planned: &Decod
 }
 
 /// A warning if k3s restarts for options that the provider derives from the cluster, and that the user has not changed
-/// in `config`.
+/// in `config`. It omits the options that `last_change` shows, unless writes stop.
 pub(super) fn derived_options_restart_warning(
     prior: &Value,
     planned: &Value,
@@ -198,12 +198,13 @@ pub(super) fn derived_options_restart_warning(
         prior.get(K3S_SERVER.config()).entry(option).as_str() != planned_value.map(String::as_str)
     };
     let is_unknown = |option: &String| option == "node-ip" && planned.get(K3S_SERVER.member_address()).is_unknown();
-    options.retain(|option| !is_changed_by_user(option) && !is_unknown(option));
+    let impact = RestartImpact::of_k3s_plan(prior.get(K3S_SERVER.cluster()), planned.get(K3S_SERVER.cluster()));
+    let is_shown = impact == RestartImpact::Harmless && !planned.get(K3S_SERVER.configuration()).is_unknown();
+    options.retain(|option| !is_shown && !is_changed_by_user(option) && !is_unknown(option));
     let token_option = "agent-token-file".to_owned();
     if has_new_agent_token && !options.contains(&token_option) {
         options.push(token_option);
     }
     let server = &decoded.server.server;
-    let impact = RestartImpact::of_k3s_plan(prior.get(K3S_SERVER.cluster()), planned.get(K3S_SERVER.cluster()));
     (!options.is_empty()).then(|| Warning::RestartsForDerivedOptions { server, options, impact }.into())
 }

@@ -175,9 +175,9 @@ impl From<Warning<'_>> for Diagnostic {
             Warning::RestartsForDerivedOptions { server, options, impact } => {
                 let detail = format!(
                     "The provider writes these k3s options differently, although `config` does not change them: {}. The servers restart one at a \
-                     time, and their pods keep running. {}",
+                     time, and their pods keep running.{}",
                     options.join(", "),
-                    impact.advice()
+                    impact.outage_note()
                 );
                 Diagnostic::warning(code, format!("k3s on server {server} restarts"), detail).at(K3S_SERVER.server())
             }

@@ -19,6 +19,7 @@ use crate::etcd::adoptable_member::{AdoptableMember, ListenUrl};
 use crate::etcd::layout::OS_PACKAGE_DATA_DIR;
 use crate::etcd::other_installation::OtherInstallation;
 use crate::fleet::members::pre_adoption_service::{self, ObservedPreAdoptionService};
+use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::{Value, from_value};
@@ -67,6 +68,7 @@ impl MemberResource {
             (Some(chosen), ..) if configured_dir.is_null() => planned.set(MEMBER.data_dir(), chosen.as_str()),
             (None, Ok((old_member, _)), Ok(cluster_name)) => {
                 return plan_takeover_from_old_service(
+                    &self.connections,
                     &server.name,
                     &cluster_name,
                     observation,
@@ -93,6 +95,7 @@ impl MemberResource {
 /// Plans a hand-over from the old service that has not begun: chooses the data directory, and returns the adoption's
 /// refusals and warnings. `configured_dir` is the configuration's `data_dir`.
 fn plan_takeover_from_old_service(
+    connections: &Connections,
     server: &str,
     cluster: &ClusterName,
     observation: ObservedPreAdoptionService,
@@ -117,8 +120,12 @@ fn plan_takeover_from_old_service(
     findings.extend(dropped_revocation_lists_error(server, old_member, planned));
     let paths = observation.data_dir.resolved_path_if_has_data.as_deref().zip(planned.known(MEMBER.data_dir()));
     let old_and_new_data_dir = paths.filter(|(from, to)| from != to);
-    let dropped_unit_settings = &observation.unit_settings_with_side_effects;
-    findings.push(Warning::AdoptionNeedsPreparation { server, old_and_new_data_dir, dropped_unit_settings }.into());
+    let mut steps = warnings::preparation_steps(old_and_new_data_dir, &observation.unit_settings_with_side_effects);
+    let session = connections.cluster_session(planned.known(MEMBER.cluster().token()).unwrap_or(cluster.as_str()));
+    steps.retain(|step| session.once_per_run.mark_reported_if_first_in_run(step));
+    if !steps.is_empty() {
+        findings.push(Warning::AdoptionNeedsPreparation { server, steps }.into());
+    }
     let topology = topology_of_cluster_argument(planned, MEMBER.cluster(), &mut Diagnostics::new());
     if let Some((topology, (_, own_server))) =
         topology.as_ref().and_then(|topology| Some((topology, topology.find_server(server).ok()?)))

@@ -95,8 +95,7 @@ impl MemberResource {
 
     /// Plans new certificates if the current ones do not match the configured lifetime or are not recorded, and the
     /// CA keys to issue them are available. Also plans `certificates_issued`.
-    fn plan_certificate_lifetime(&self, prior: &Value, planned: &mut Value, config: &Value) -> Diagnostics {
-        let mut warnings = Diagnostics::new();
+    fn plan_certificate_lifetime(&self, prior: &Value, planned: &mut Value, config: &Value) {
         let has_other_lifetime = certificate_lifetime::expiry_contradicts_planned_lifetime(prior, planned);
         if (has_other_lifetime || issued_certificates::has_unrecorded_certificate(prior))
             && let Ok(DecodedMember { member, .. }) = decode_member(prior)
@@ -104,24 +103,12 @@ impl MemberResource {
         {
             planned.set(MEMBER.certificate_expiry(), Value::Unknown);
             planned.set(MEMBER.certificate_serials(), Value::Unknown);
-            let is_first = |_: &Diagnostic| {
-                self.connections
-                    .cluster_session(member.cluster.token())
-                    .once_per_run
-                    .mark_reported_if_first_in_run("lifetime")
-            };
-            warnings = certificate_lifetime::lifetime_extended_warning(prior, planned)
-                .filter(|_| has_other_lifetime)
-                .filter(is_first)
-                .into_iter()
-                .collect();
         }
         let issued = match planned.get(MEMBER.certificate_serials()) {
             Value::Unknown => Value::Unknown,
             _ => prior.get(MEMBER.certificates_issued()).clone(),
         };
         planned.set(MEMBER.certificates_issued(), issued);
-        warnings
     }
 }
 
@@ -195,7 +182,7 @@ impl Resource for MemberResource {
             planned.set(MEMBER.service(), Value::Unknown);
         }
         diagnostics.extend(revocation_list::plan_revoked_certificates(&request.prior, &mut planned, &request.config));
-        diagnostics.append(self.plan_certificate_lifetime(&request.prior, &mut planned, &request.config));
+        self.plan_certificate_lifetime(&request.prior, &mut planned, &request.config);
         let mut private = PrivateState::decode(&request.private);
         revocation_list::plan_list_option(&request.prior, &mut planned, &request.config, &private);
         restarts::plan_last_change_and_restart_reasons(&request.prior, &mut planned, &request.config, &mut private);

@@ -154,8 +154,8 @@ pub(super) fn plan_changes_nothing(prior: &Value, planned: &Value) -> bool {
     })
 }
 
-/// A warning that the member restarts, if `last_change` is still unknown, but the known part of the plan already needs
-/// a restart.
+/// A warning that the member's restart stops writes, if `last_change` is still unknown, but the known part of the plan
+/// already needs a restart.
 pub(super) fn restart_warning(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let is_running = ServiceState::Running.is_service_attribute_of(prior) && !drift::repair_may_need_rejoin(prior);
     if !is_running || !planned.get(MEMBER.last_change()).is_unknown() {
@@ -172,7 +172,8 @@ pub(super) fn restart_warning(prior: &Value, planned: &Value) -> Option<Diagnost
     let server = planned.known(MEMBER.server())?;
     let size = prior_and_planned_cluster_size(prior, planned);
     let impact = RestartImpact::of_voters(size.prior_servers, size.planned_servers);
-    (!reasons.is_empty()).then(|| Warning::MemberWillRestart { server, reasons, impact }.into())
+    (!reasons.is_empty() && impact != RestartImpact::Harmless)
+        .then(|| Warning::MemberWillRestart { server, reasons, impact }.into())
 }
 
 fn fill_unknowns_from_prior(prior: &Value, planned: &Value) -> Value {

@@ -96,9 +96,6 @@ pub(crate) enum Warning<'a> {
         new_version: Version,
         takes_snapshot: bool,
     },
-    CertificateLifetimeExtended {
-        cluster: &'a str,
-    },
     /// The member is gone from its server, but its certificates are still valid. `suggested_tls_config_lines` has the
     /// lines for the cluster's `tls` that revoke them.
     #[strum(serialize = "certificates-left-behind")]
@@ -387,16 +384,6 @@ impl From<Warning<'_>> for Diagnostic {
                 let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
                 Diagnostic::warning(code, summary, detail).at(MEMBER.version())
             }
-            Warning::CertificateLifetimeExtended { cluster } => {
-                let detail = "This apply issues certificates for the members and for etcd's user root that are valid until their CA expires. No member \
-                    restarts for that, and the cluster then needs no further applies to renew them. No action is needed. For a shorter lifetime, set \
-                    `tls.certificate_lifetime` of the etcd_cluster before you apply.";
-                Diagnostic::warning(
-                    code,
-                    format!("The certificates of cluster {cluster} get a longer lifetime"),
-                    detail,
-                )
-            }
             Warning::GoneMembersCertificatesStillValid { server, suggested_tls_config_lines } => {
                 let detail = format!(
                     "The server has no member anymore, but its certificates are still valid. If others may have access to its old disk, add the \
@@ -495,8 +482,11 @@ impl From<Warning<'_>> for Diagnostic {
                     .at(MEMBER.snapshots().s3())
             }
             Warning::MemberWillRestart { server, reasons, impact } => {
-                let detail =
-                    format!("Reason: {}. The members restart one at a time. {}", reasons.join(", "), impact.advice());
+                let detail = format!(
+                    "Reason: {}. The members restart one at a time.{}",
+                    reasons.join(", "),
+                    impact.outage_note()
+                );
                 Diagnostic::warning(code, format!("The member on {server} restarts in this apply"), detail)
             }
             Warning::MemberNotObserved { server, error } => {

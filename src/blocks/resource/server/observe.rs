@@ -110,14 +110,6 @@ impl ObservedMachine {
         Diagnostic::from(Warning::HostKeyNotChecked { server: name, unusable_known_hosts_lines }).into()
     }
 
-    pub(super) fn weaker_systemd_sandbox_warning(&self, server: &ServerModel) -> Option<Diagnostic> {
-        let omitted_settings =
-            self.facts.unsupported_sandbox_settings.as_ref().filter(|omitted_settings| !omitted_settings.is_empty())?;
-        let cause = self.facts.init_system.explain_missing_sandbox(omitted_settings);
-        let name = &server.name;
-        Some(Warning::WeakerSystemdSandbox { server: name, cause }.into())
-    }
-
     pub(super) fn into_state(self, mut state: Value, server: &ServerModel) -> Value {
         let facts = self.facts;
         state.set(SERVER_RESOURCE.id(), server.name.as_str());

@@ -14,11 +14,6 @@ pub(crate) enum Warning<'a> {
         server: &'a str,
         unusable_known_hosts_lines: Vec<&'a str>,
     },
-    #[strum(serialize = "weaker-sandbox")]
-    WeakerSystemdSandbox {
-        server: &'a str,
-        cause: String,
-    },
     #[strum(serialize = "machine-not-checked")]
     MachineIdentityNotChecked {
         server: &'a str,
@@ -76,13 +71,6 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = "Only an `outbound_only` server has SSH links, and this server is not `outbound_only`. Set `outbound_only = true`, or \
                     remove `ssh_link`.";
                 Diagnostic::warning(code, "ssh_link has no effect", detail).at(SERVER.ssh_link())
-            }
-            Warning::WeakerSystemdSandbox { server, cause } => {
-                let detail = format!(
-                    "{cause} The member still has a user of its own, and can't gain privileges. The attribute `sandbox_omits` records this. No action \
-                     is needed."
-                );
-                Diagnostic::warning(code, format!("Services on server {server} get a weaker sandbox"), detail)
             }
         }
     }

@@ -43,10 +43,9 @@ pub(crate) enum Warning<'a> {
     },
     #[strum(serialize = "adoption-first-steps")]
     AdoptionNeedsPreparation {
-        /// The old and the new data directory, if the adoption moves the data.
-        old_and_new_data_dir: Option<(&'a str, &'a str)>,
         server: &'a str,
-        dropped_unit_settings: &'a [String],
+        /// The steps that no other member's warning has.
+        steps: Vec<String>,
     },
 }
 
@@ -132,29 +131,37 @@ impl From<Warning<'_>> for Diagnostic {
                 Diagnostic::warning(code, format!("The adoption closes addresses for clients on {server}"), detail)
                     .at(MEMBER.server())
             }
-            Warning::AdoptionNeedsPreparation { server, old_and_new_data_dir, dropped_unit_settings } => {
-                let mut steps = vec![
-                    "Take a snapshot with `etcdctl snapshot save`, and copy it off the server.".to_owned(),
-                    "Stop Puppet, Chef, Salt or any other tool from managing etcd there. If it resets the owner or mode of a directory, the member exits.".to_owned(),
-                ];
-                steps.extend(old_and_new_data_dir.map(|(from, to)| {
-                    format!(
-                        "Change backups and other jobs that read {from} to {to}. The old directory will have no data."
-                    )
-                }));
-                if !dropped_unit_settings.is_empty() {
-                    steps.push(format!(
-                        "These settings of the old service are not carried over: {}. Put those that you need into a drop-in of the new service. Stop \
-                         commands run once more, so move firewall rules into a unit of their own.",
-                        dropped_unit_settings.join(", ")
-                    ));
-                }
-                let detail = format!("Before the member on server {server} is adopted:\n- {}", steps.join("\n- "));
-                Diagnostic::warning(code, format!("Prepare the adoption on {server} before you apply"), detail)
-                    .at(MEMBER.server())
+            Warning::AdoptionNeedsPreparation { server, steps } => {
+                let detail = format!(
+                    "On server {server}, and on the others that have the same setup:\n- {}",
+                    steps.join("\n- ")
+                );
+                Diagnostic::warning(code, "Prepare the adoption before you apply", detail).at(MEMBER.server())
             }
         }
     }
+}
+
+/// What the user has to do before a member is adopted. No step names the server, so that equal ones are printed once.
+pub(super) fn preparation_steps(
+    old_and_new_data_dir: Option<(&str, &str)>,
+    dropped_unit_settings: &[String],
+) -> Vec<String> {
+    let mut steps = vec![
+        "Take a snapshot with `etcdctl snapshot save`, and copy it off the server. One is enough for the cluster.".to_owned(),
+        "Stop Puppet, Chef, Salt or any other tool from managing etcd. If it resets the owner or mode of a directory, the member exits.".to_owned(),
+    ];
+    steps.extend(old_and_new_data_dir.map(|(from, to)| {
+        format!("Change backups and other jobs that read {from} to {to}. The old directory will have no data.")
+    }));
+    if !dropped_unit_settings.is_empty() {
+        steps.push(format!(
+            "These settings of the old service are not carried over: {}. Put those that you need into a drop-in of the new service. Stop \
+             commands run once more, so move firewall rules into a unit of their own.",
+            dropped_unit_settings.join(", ")
+        ));
+    }
+    steps
 }
 
 fn format_addresses(listeners: &[SocketAddr]) -> String {
