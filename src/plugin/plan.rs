@@ -265,16 +265,13 @@ pub(crate) fn set_write_only_to_null(attributes: &[Attribute], value: &mut Value
     set_null_where(attributes, value, &|attribute, _| attribute.write_only);
 }
 
-/// Derives a configuration from a state. Omits attributes that are write-only, computed-only or deprecated, or that
+/// Derives a configuration from a state. Omits attributes that are write-only or computed-only, or that
 /// have their default value.
 #[must_use]
 pub(crate) fn config_from_state(schema: &Schema, state: &Value) -> Value {
     let mut config = state.clone();
     set_null_where(&schema.attributes, &mut config, &|attribute, value| {
-        attribute.write_only
-            || attribute.presence == Presence::Computed
-            || attribute.deprecation.is_some()
-            || attribute.default.as_ref() == Some(value)
+        attribute.write_only || attribute.presence == Presence::Computed || attribute.default.as_ref() == Some(value)
     });
     config
 }

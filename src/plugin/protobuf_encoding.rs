@@ -54,8 +54,7 @@ fn encode_attribute(attribute: &Attribute) -> pb::schema::Attribute {
         computed: matches!(attribute.presence, Presence::Computed | Presence::OptionalComputed),
         sensitive: attribute.sensitive,
         write_only: attribute.write_only || attribute.kept_in_private_state.is_some(),
-        deprecated: attribute.deprecation.is_some(),
-        deprecation_message: attribute.deprecation.unwrap_or_default().to_owned(),
+        ..Default::default()
     }
 }
 

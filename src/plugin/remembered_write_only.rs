@@ -6,7 +6,7 @@
 //! afterward [`take_values_for_private_state`] removes it again, so blocks see it like any other attribute. Terraform
 //! needs a visible difference to plan a change, so a short computed text, the revision, changes with the value.
 //!
-//! A state of an older provider version has the value itself. A state upgrade has no private state, so
+//! A state of schema version 0 has the value itself. A state upgrade has no private state, so
 //! [`move_values_to_carry_over_attributes`] puts the value into a sensitive attribute until the next refresh or change.
 
 use std::collections::BTreeMap;
@@ -46,6 +46,12 @@ pub(crate) struct StateWithSavedValues {
 
 fn attributes_kept_in_private_state(schema: &Schema) -> impl Iterator<Item = (&Attribute, CompanionAttributeNames)> {
     schema.attributes.iter().filter_map(|attribute| Some((attribute, attribute.kept_in_private_state?)))
+}
+
+fn set_if_declared(schema: &Schema, block: &mut Value, name: &str, value: Value) {
+    if schema.attributes.iter().any(|attribute| attribute.name == name) {
+        block.set_entry(name, value);
+    }
 }
 
 fn attribute_type(attribute: &Attribute) -> Type {
@@ -102,7 +108,7 @@ pub(crate) fn restore_values_from_private_state(
                 }
                 state.set_entry(attribute.name, value);
             }
-            state.set_entry(companions.state_upgrade_carry_over_attribute, Value::Null);
+            set_if_declared(schema, &mut state, companions.state_upgrade_carry_over_attribute, Value::Null);
         }
     }
     StateWithSavedValues { state, block_private_state, saved_values, attribute_with_lost_value }
@@ -121,7 +127,7 @@ pub(crate) fn fill_planned_values_from_config(schema: &Schema, planned: &mut Val
             plan::set_write_only_to_null(attributes, &mut value);
             planned.set_entry(attribute.name, value.entry(attribute.name).clone());
         }
-        planned.set_entry(companions.state_upgrade_carry_over_attribute, Value::Null);
+        set_if_declared(schema, planned, companions.state_upgrade_carry_over_attribute, Value::Null);
     }
 }
 
@@ -176,7 +182,7 @@ pub(crate) fn update_revision_attributes(schema: &Schema, value: &mut Value, ear
             Value::Unknown
         };
         value.set_entry(companions.revision_text_attribute, text);
-        value.set_entry(companions.state_upgrade_carry_over_attribute, Value::Null);
+        set_if_declared(schema, value, companions.state_upgrade_carry_over_attribute, Value::Null);
     }
 }
 
@@ -285,7 +291,7 @@ pub(crate) fn move_values_to_carry_over_attributes(schema: &Schema, state: &mut 
         if let Some((_, companions)) =
             attributes_kept_in_private_state(schema).find(|(attribute, _)| attribute.name == name)
         {
-            state.set_entry(companions.state_upgrade_carry_over_attribute, json.to_string());
+            set_if_declared(schema, state, companions.state_upgrade_carry_over_attribute, json.to_string().into());
         }
     }
 }
@@ -314,7 +320,7 @@ fn update_revisions_of_non_null_values(schema: &Schema, state: &mut Value) {
     for (attribute, companions) in attributes_kept_in_private_state(schema) {
         if original.entry(attribute.name).is_null() {
             for name in [companions.revision_text_attribute, companions.state_upgrade_carry_over_attribute] {
-                state.set_entry(name, original.entry(name).clone());
+                set_if_declared(schema, state, name, original.entry(name).clone());
             }
         }
     }

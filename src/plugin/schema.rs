@@ -56,7 +56,8 @@ pub struct CompanionAttributeNames {
     pub revision_label_attribute: &'static str,
     /// The computed attribute whose text represents the remembered value in plans.
     pub revision_text_attribute: &'static str,
-    /// The attribute that holds an older provider's value until it moves to private state.
+    /// The attribute that holds the value of a state without write-only attributes, until it moves to private state. A
+    /// schema lacks it if no stored format has the value in the state.
     pub state_upgrade_carry_over_attribute: &'static str,
     /// The nested attribute that is remembered with the value, but whose changes cause no update.
     pub attribute_whose_changes_are_ignored: &'static str,
@@ -82,8 +83,6 @@ pub struct Attribute {
     pub kept_in_private_state: Option<CompanionAttributeNames>,
     /// Reduces a remembered value to the parts that the block needs. Other parts are not kept, and cause no update.
     pub narrow: Option<fn(&mut Value)>,
-    /// The deprecation message, if the attribute is deprecated.
-    pub deprecation: Option<&'static str>,
     /// The value to use if the configuration has null.
     pub default: Option<Value>,
     pub requires_replace: bool,
@@ -112,7 +111,6 @@ impl Attribute {
             write_only: false,
             kept_in_private_state: None,
             narrow: None,
-            deprecation: None,
             default: None,
             requires_replace: false,
             use_state_for_unknown: false,

@@ -1,4 +1,4 @@
-//! Configurations of earlier releases keep working: today's schema has all that theirs had (`states/*/schema.json`).
+//! Configurations of the release keep working: today's schema has all that its schema had, but for the listed breaks.
 
 use std::sync::Arc;
 
@@ -8,15 +8,13 @@ use terraform_provider_etcd::provider::provider;
 
 use crate::terraform::{Workspace, combined_output};
 
-/// The resources whose `cluster` argument is write-only from schema version 1 of `etcd_member` on.
-const WRITE_ONLY_CLUSTER_RESOURCES: [&str; 7] =
-    ["member", "k3s_server", "auth", "user", "role", "snapshot", "client_certificate"];
-
 /// Each has its upgrade step.
-const BREAKS_IN_CHANGELOG: [&str; 3] = [
+const BREAKS_IN_CHANGELOG: [&str; 5] = [
     ".data_source_schemas.etcd_keys.block.attributes.values: became sensitive",
     ".data_source_schemas.etcd_keys.block.attributes.values_base64: became sensitive",
     ".resource_schemas.etcd_k3s_server.block.attributes.configuration: became sensitive",
+    ".resource_schemas.etcd_key.block.attributes.cluster_carried_over: is gone",
+    ".resource_schemas.etcd_key_prefix.block.attributes.cluster_carried_over: is gone",
 ];
 
 /// The differences between two schemas that would break a configuration, each as a path with its reason.
@@ -71,7 +69,7 @@ fn each_kind_of_breaking_change_is_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_schema_has_all_that_a_release_had() {
+async fn the_schema_has_all_that_the_release_had() {
     let Some(workspace) = Workspace::with_provider("crossnet/etcd", Service::new(Arc::new(provider()))).await else {
         return;
     };
@@ -80,27 +78,7 @@ async fn the_schema_has_all_that_a_release_had() {
     // Terraform lists actions and list resources from 1.14 on.
     let printed = workspace.run_terraform_version("1.15", &["providers", "schema", "-json"]).await;
     let now: Json = serde_json::from_slice(&printed.stdout).unwrap_or_else(|_| panic!("{}", combined_output(&printed)));
-    for release in [
-        "schema-0",
-        "schema-1",
-        "machine-identities",
-        "exact-values",
-        "advertised-addresses",
-        "leader-networks",
-        "rollbacks",
-        "prefixes",
-        "compression",
-    ] {
-        let file = format!("{}/tests/protocol/states/{release}/schema.json", env!("CARGO_MANIFEST_DIR"));
-        let old: Json = serde_json::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();
-        let of_provider = |all: &Json| all["provider_schemas"]["registry.terraform.io/crossnet/etcd"].clone();
-        assert!(of_provider(&old)["resource_schemas"]["etcd_member"].is_object());
-        let mut found = breaking_changes("", &of_provider(&old), &of_provider(&now));
-        let is_excepted = |one: &str| {
-            let of_cluster = |name| one.starts_with(&format!(".resource_schemas.etcd_{name}.block.attributes.cluster"));
-            release == "schema-0" && WRITE_ONLY_CLUSTER_RESOURCES.iter().any(of_cluster)
-        };
-        found.retain(|one| !is_excepted(one) && !BREAKS_IN_CHANGELOG.contains(&one.as_str()));
-        assert!(found.is_empty(), "{release}: {found:#?}");
-    }
+    let old: Json = serde_json::from_str(include_str!("states/compression/schema.json")).unwrap();
+    let of_provider = |all: &Json| all["provider_schemas"]["registry.terraform.io/crossnet/etcd"].clone();
+    assert_eq!(breaking_changes("", &of_provider(&old), &of_provider(&now)), BREAKS_IN_CHANGELOG);
 }

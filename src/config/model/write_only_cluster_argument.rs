@@ -13,8 +13,7 @@ attributes! {
         /// [summary of the write-only `cluster`](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/how-it-works.md#what-a-member-shows-of-its-cluster)
         /// that plans can show.
         cluster_revision: String [computed, use_state_for_unknown],
-        /// The value of `cluster` from a state that an older provider version wrote, until the next refresh. Null
-        /// otherwise.
+        /// Internal. Null after a refresh.
         cluster_carried_over: String [computed, sensitive, verbatim],
     }
 }
@@ -38,6 +37,13 @@ pub fn with_cluster_kept_in_private_state(attributes: Vec<Attribute>) -> Vec<Att
     };
     let companions = REFERENCE.attributes();
     attributes.into_iter().map(mark_cluster).chain(companions).collect()
+}
+
+/// Like [`with_cluster_kept_in_private_state`], for a resource of which no state has the value of `cluster`.
+pub fn with_cluster_only_in_private_state(attributes: Vec<Attribute>) -> Vec<Attribute> {
+    let mut attributes = with_cluster_kept_in_private_state(attributes);
+    attributes.retain(|attribute| attribute.name != REFERENCE.cluster_carried_over().attribute_name());
+    attributes
 }
 
 /// Only the checks of an etcd resource's configuration read `recovery` and the marks of a k3s cluster, so they are no

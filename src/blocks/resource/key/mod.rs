@@ -13,7 +13,7 @@ use crate::blocks::keys_and_auth::{
     is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, prefix_records, refresh_response,
 };
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
+use crate::config::model::write_only_cluster_argument::with_cluster_only_in_private_state;
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
 use crate::etcd::api::MemberApi;
@@ -161,7 +161,7 @@ impl Resource for KeyResource {
         Schema {
             version: 0,
             description: "One key and its value. The provider writes it over SSH, so no client port has to be open.",
-            attributes: with_cluster_kept_in_private_state(KEY.attributes()),
+            attributes: with_cluster_only_in_private_state(KEY.attributes()),
         }
     }
 

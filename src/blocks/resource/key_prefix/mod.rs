@@ -16,7 +16,7 @@ use crate::blocks::keys_and_auth::{
     refresh_response,
 };
 use crate::config::model::private_state::PrivateState;
-use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
+use crate::config::model::write_only_cluster_argument::with_cluster_only_in_private_state;
 use crate::config::schema::access::KEY_PREFIX;
 use crate::core::access::AccessRefusal;
 use crate::core::access::prefix::StoredKey;
@@ -103,7 +103,7 @@ impl Resource for KeyPrefixResource {
         Schema {
             version: 0,
             description: "Many keys under one prefix, and their values. The provider writes them over SSH, so no client port has to be open.",
-            attributes: with_cluster_kept_in_private_state(KEY_PREFIX.attributes()),
+            attributes: with_cluster_only_in_private_state(KEY_PREFIX.attributes()),
         }
     }
 
