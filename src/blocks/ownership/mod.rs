@@ -11,4 +11,5 @@ pub mod member_apply_request;
 pub mod missing_moved_block;
 pub(crate) mod outdated_state;
 pub mod rebootstrap_protection;
+pub mod server_removal;
 pub mod terraform_objects;

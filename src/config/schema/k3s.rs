@@ -140,7 +140,7 @@ attributes! {
         /// `delete_data` deletes `/var/lib/rancher/k3s` with
         /// the local volumes, and `/var/lib/kubelet`. See
         /// [what a destroy does to volumes](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/k3s-operations.md#what-a-destroy-does-to-volumes).
-        pub on_destroy: Option<String> [default("keep_data"), check(check_on_destroy)],
+        pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::check_on_destroy(value, "keep_data", "delete_data"))],
         /// The cluster's token. Required if the `etcd_k3s_cluster` uses `token_wo`. Never stored.
         token_wo: String [write_only, sensitive, check(check_token)],
         /// The ID of the k3s server: `<cluster>/<server>`. Unknown until k3s is installed.
@@ -317,12 +317,6 @@ fn check_datastore_file(value: &Value) -> Option<Diagnostic> {
     checks::check_not_file_contents(value)
         .or_else(|| checks::check_not_empty_or_newline(value))
         .or_else(|| checks::check_server_path(value))
-}
-
-fn check_on_destroy(value: &Value) -> Option<Diagnostic> {
-    let mode = value.as_str()?;
-    let detail = format!("{mode:?} is neither keep_data nor delete_data.");
-    (!["keep_data", "delete_data"].contains(&mode)).then(|| Diagnostic::error("Invalid on_destroy", detail))
 }
 
 fn check_sha256(value: &Value) -> Option<Diagnostic> {

@@ -5,6 +5,7 @@ use super::refusals::ClusterRefusal;
 use super::{ClusterResource, decode_without_cas};
 use crate::backend::etcd::cluster::cleanup::PriorCluster;
 use crate::blocks::ownership::bootstrap_status::{bootstrapped_per_state_or_refresh, refresh_found_all_data_lost};
+use crate::blocks::ownership::server_removal::decode_prior;
 use crate::config::field::Field;
 use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::model::cluster as model;
@@ -63,16 +64,11 @@ pub(super) fn plan_depends_on_bootstrap(prior: &Value, planned: &Value) -> bool 
 ///
 /// If the state can't be read, so that an existing cluster is never mistaken for a new one.
 pub(super) fn decode_prior_state(prior: &Value) -> Result<Option<PriorCluster>, Diagnostics> {
-    if prior.is_null() {
-        return Ok(None);
-    }
-    let mut diagnostics = Diagnostics::new();
-    let topology = model::topology(prior, &Path::root(), &mut diagnostics);
-    match (from_value(&prior.unknown_as_null()), topology) {
-        (Ok(cluster), Some(topology)) => {
-            Ok(Some(PriorCluster { cluster, topology, bootstrap_phase: phase_from_state(prior) }))
-        }
-        (Err(error), _) => Err(Diagnostic::error("The state of the cluster can't be read", error.to_string()).into()),
-        (_, None) => Err(diagnostics),
-    }
+    decode_prior(prior, |causes| {
+        let topology = model::topology(prior, &Path::root(), causes)?;
+        let cluster = from_value(&prior.unknown_as_null())
+            .map_err(|error| causes.push(Diagnostic::error("Invalid value", error.to_string())))
+            .ok()?;
+        Some(PriorCluster { cluster, topology, bootstrap_phase: phase_from_state(prior) })
+    })
 }

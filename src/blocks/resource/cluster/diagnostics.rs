@@ -13,6 +13,7 @@ use crate::backend::etcd::cluster::reconcile::ClusterBackend;
 use crate::backend::etcd::cluster::restore::BootstrapSnapshot;
 use crate::blocks::ownership::address_change_refusals;
 use crate::blocks::ownership::earlier_cluster_advice::{keep_existing_cluster_advice, moved_aside_data_warning};
+use crate::blocks::ownership::server_removal;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
@@ -191,26 +192,9 @@ fn server_removal_error(
     topology: &Topology,
     refusals: &BTreeMap<String, removal::ServerRemovalRefusal>,
 ) -> Option<Diagnostic> {
-    let (first_server, reason) = refusals.first_key_value()?;
     let cluster = &prior.cluster.name;
-    let mut detail = String::from("This step changed nothing on any server.\n\n");
-    for (name, refusal) in refusals {
-        let _ = writeln!(detail, "Server {name} can't be removed: {refusal}.");
-    }
-
-    let _ = write!(
-        detail,
-        "\nA member has to leave the cluster before its server is removed. If this apply was limited to the cluster, apply again \
-         without `-target`. If the members have `create_before_destroy`, remove the member in one \
-         apply, and its server in the next.\n\nIf the member is no longer in any Terraform state, put server {first_server} back \
-         into `servers`, with an etcd_member on it, and apply. The provider takes the member over as it is. Then remove both, and apply."
-    );
-    let listed_member = refusals.iter().find_map(|(name, refusal)| match refusal {
-        removal::ServerRemovalRefusal::MemberStillListed(id) => Some((name, id)),
-        _ => None,
-    });
     let staying_server = topology.servers().iter().find(|(name, _)| prior.cluster.servers.contains_key(name.as_str()));
-    if let (Some((name, id)), Some((staying_server, server))) = (listed_member, staying_server) {
+    let etcdctl = staying_server.map(|(name, server)| {
         let endpoint = SocketAddr::new(server.loopback_address(), server.client_port);
         let scheme = topology.scheme();
         let tls_flags = if prior.cluster.tls_enabled() {
@@ -222,26 +206,9 @@ fn server_removal_error(
             String::new()
         };
         let program = manual_commands::print_exec_start_after_argument("run", &format!("etcd-{cluster}.service"));
-        let _ = write!(
-            detail,
-            "\n\nIf the server can't be put back, remove the member of {name} by hand. Run as root on {staying_server}:\n  $(dirname $({program}))/etcdctl \
-             --endpoints={scheme}://{endpoint}{tls_flags} member remove {id:x}\nThen apply again. That apply stops what is left of the member on \
-             {name}, and keeps its data there."
-        );
-    } else {
-        let _ = write!(
-            detail,
-            "\n\nIf the server can't be put back, bring the quorum of cluster {cluster} back, and apply again. The provider can then read from the member \
-             list which members still have a vote."
-        );
-    }
-
-    let summary = match refusals.len() {
-        1 => format!("The member of server {first_server} has not left the cluster"),
-        _ => "Members must leave the cluster before their servers are removed".to_owned(),
-    };
-    let error = Diagnostic::error(summary, detail).at(CLUSTER.servers());
-    Some(error.with_default_code(Some(reason.into())))
+        (name.as_str(), format!("$(dirname $({program}))/etcdctl --endpoints={scheme}://{endpoint}{tls_flags}"))
+    });
+    server_removal::server_removal_error(Distribution::Etcd, cluster, refusals, etcdctl)
 }
 
 /// The errors and warnings from the cleanup of the servers that are removed from the cluster named `cluster`.

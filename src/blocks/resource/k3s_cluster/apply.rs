@@ -54,7 +54,7 @@ impl K3sClusterResource {
         let Some(planned_cluster) = decode_cluster(&state, prior.get(K3S_CLUSTER.addresses()), &mut diagnostics) else {
             return Err(diagnostics);
         };
-        let mut prior_cluster = server_removal::decode_prior_state(prior);
+        let mut prior_cluster = server_removal::decode_prior_state(prior)?;
         if let Some(prior_cluster) = &mut prior_cluster {
             prior_cluster.use_working_routes(connections, &planned_cluster.cluster.servers, connect_timeout).await;
         }

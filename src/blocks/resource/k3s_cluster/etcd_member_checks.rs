@@ -13,7 +13,7 @@ use crate::plugin::value::Value;
 
 /// Queries the k3s cluster in `state`, and returns the etcd members that are down.
 pub(super) async fn query_members_down(connections: &Connections, state: &Value) -> Vec<DownMember> {
-    let Some(PriorK3sCluster { decoded_cluster, .. }) = server_removal::decode_prior_state(state) else {
+    let Ok(Some(PriorK3sCluster { decoded_cluster, .. })) = server_removal::decode_prior_state(state) else {
         return Vec::new();
     };
     let first_server = decoded_cluster.cluster.servers.keys().next().map_or("", String::as_str);

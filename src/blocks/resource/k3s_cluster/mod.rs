@@ -223,7 +223,7 @@ impl Resource for K3sClusterResource {
             Err(error) => Diagnostic::error("The state of the cluster can't be read", error.to_string()).into(),
         };
         if !diagnostics.has_errors()
-            && let Some(prior_cluster) = server_removal::decode_prior_state(&request.prior)
+            && let Ok(Some(prior_cluster)) = server_removal::decode_prior_state(&request.prior)
         {
             prior_cluster.decoded_cluster.remove_ssh_links(&self.connections, connect_timeout, |_| true).await;
         }

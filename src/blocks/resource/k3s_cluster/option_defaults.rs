@@ -25,7 +25,10 @@ pub(super) fn plan(prior: &Value, planned: &mut Value, decoded: Option<&DecodedK
     // A cluster that has WireGuard for its networks keeps it when they become one.
     let spans_networks = |decoded: &DecodedK3sCluster| decoded.cluster.has_nodes_in_several_networks(&decoded.topology);
     if prior.get(K3S_CLUSTER.wireguard()).is_null()
-        && server_removal::decode_prior_state(prior).is_some_and(|prior| spans_networks(&prior.decoded_cluster))
+        && server_removal::decode_prior_state(prior)
+            .ok()
+            .flatten()
+            .is_some_and(|prior| spans_networks(&prior.decoded_cluster))
     {
         let wireguard = decoded.map_or(Value::Unknown, |decoded| (!spans_networks(decoded)).then_some(true).into());
         planned.set(K3S_CLUSTER.wireguard(), wireguard);

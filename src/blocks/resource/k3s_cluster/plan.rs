@@ -95,7 +95,7 @@ impl K3sClusterResource {
 
         set_computed_attributes(planned, &decoded);
         planned.set(K3S_CLUSTER.rules(), nft_rule_digests::planned_digests(prior, &decoded));
-        if let Some(prior_cluster) = server_removal::decode_prior_state(prior) {
+        if let Ok(Some(prior_cluster)) = server_removal::decode_prior_state(prior) {
             diagnostics.extend(member_addresses::plan_member_addresses(
                 &prior_cluster.decoded_cluster,
                 &decoded,

@@ -1,7 +1,6 @@
 //! The refusals and warnings about servers that are removed from `servers`, or renamed.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use super::decode_cluster;
 use super::refusals::K3sClusterRefusal;
@@ -10,6 +9,7 @@ use crate::backend::k3s::cluster::cleanup::{PriorK3sCluster, server_locations_an
 use crate::backend::k3s::observe::observe;
 use crate::backend::k3s::service_units;
 use crate::blocks::ownership::bootstrap_status::is_bootstrapped_in_state;
+use crate::blocks::ownership::server_removal;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::model::renamed_servers;
@@ -26,14 +26,13 @@ use crate::fleet::servers::{machine_identity, mounts};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-/// Decodes the k3s cluster in the prior state. `None` if there is no prior state, or it can't be decoded.
-pub(super) fn decode_prior_state(prior: &Value) -> Option<PriorK3sCluster> {
-    if prior.is_null() {
-        return None;
-    }
-    Some(PriorK3sCluster {
-        decoded_cluster: decode_cluster(prior, prior.get(K3S_CLUSTER.addresses()), &mut Diagnostics::new())?,
-        is_bootstrapped: is_bootstrapped_in_state(prior),
+/// Decodes the k3s cluster in the prior state. `None` if there is no prior state.
+pub(super) fn decode_prior_state(prior: &Value) -> Result<Option<PriorK3sCluster>, Diagnostics> {
+    server_removal::decode_prior(prior, |causes| {
+        Some(PriorK3sCluster {
+            decoded_cluster: decode_cluster(prior, prior.get(K3S_CLUSTER.addresses()), causes)?,
+            is_bootstrapped: is_bootstrapped_in_state(prior),
+        })
     })
 }
 
@@ -48,7 +47,7 @@ pub(super) async fn refuse_name_moved_to_used_machine(
     if moved_names.is_empty() {
         return None;
     }
-    let prior_cluster = decode_prior_state(prior).filter(|prior_cluster| prior_cluster.is_bootstrapped)?;
+    let prior_cluster = decode_prior_state(prior).ok()?.filter(|prior_cluster| prior_cluster.is_bootstrapped)?;
     let cluster = &prior_cluster.decoded_cluster.cluster;
     let mut servers = cluster.servers.clone();
     servers.retain(|name, _| moved_names.values().any(|previous_name| previous_name == name));
@@ -81,38 +80,9 @@ pub(super) fn server_removal_error(
     cluster: &K3sClusterModel,
     refusals: &BTreeMap<String, ServerRemovalRefusal>,
 ) -> Option<Diagnostic> {
-    let (first_server, reason) = refusals.first_key_value()?;
-    let mut detail = String::from("This step changed nothing on any server.\n\n");
-    for (name, refusal) in refusals {
-        let _ = writeln!(detail, "Server {name} can't be removed: {refusal}.");
-    }
-
-    let _ = write!(
-        detail,
-        "\nk3s has to leave the cluster before its server is removed. If the etcd_k3s_server has `create_before_destroy`, remove it in one apply, \
-         and the server in the next.\n\nIf the etcd_k3s_server is no longer in any Terraform state, put server {first_server} back into `servers`, add an \
-         etcd_k3s_server for it, and apply. That takes over the k3s that runs there. Then remove both, and apply."
-    );
-    let listed_member = refusals.iter().find_map(|(name, refusal)| match refusal {
-        ServerRemovalRefusal::MemberStillListed(id) => Some((name, id)),
-        _ => None,
-    });
-    if let Some((name, id)) = listed_member {
-        let etcdctl = Distribution::K3s.etcdctl_command();
-        let staying_server = cluster.servers.keys().next().map_or("another server", String::as_str);
-        let _ = write!(
-            detail,
-            "\n\nIf the server can't be put back, remove the member of {name} by hand. Run as root on {staying_server}:\n  {etcdctl} member remove {id:x}\nThen \
-             apply again. That apply stops what is left of k3s on {name}, and keeps its data there."
-        );
-    }
-
-    let summary = match refusals.len() {
-        1 => format!("The cluster is still in use on server {first_server}"),
-        _ => "The cluster is still in use on servers that the plan removes".to_owned(),
-    };
-    let error = Diagnostic::error(summary, detail).at(K3S_CLUSTER.servers());
-    Some(error.with_default_code(Some(reason.into())))
+    let staying_server = cluster.servers.keys().next();
+    let etcdctl = staying_server.map(|name| (name.as_str(), Distribution::K3s.etcdctl_command().to_owned()));
+    server_removal::server_removal_error(Distribution::K3s, &cluster.name, refusals, etcdctl)
 }
 
 /// The errors and warnings from the cleanup of the servers that are removed from the cluster.
