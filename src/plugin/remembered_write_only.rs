@@ -280,7 +280,7 @@ pub(crate) fn take_values_for_private_state(schema: &Schema, value: &mut Value) 
     saved_values
 }
 
-/// Moves the remembered values of an older state into their carry-over attributes, since a state upgrade has no private
+/// Moves the remembered values that a state has itself into their carry-over attributes, since a state upgrade has no private
 /// state.
 pub(crate) fn move_values_to_carry_over_attributes(schema: &Schema, state: &mut Value) {
     if state.is_null() {

@@ -50,7 +50,7 @@ if [ -f "$etc/rules.nft" ]; then
   # A script that others can change is written again, and not run.
   if [ -n "$(find "$etc/translation" -user 0 ! -perm -020 ! -perm -002 2>/dev/null)" ] && sh "$etc/translation" in-force >/dev/null 2>&1; then tell in-force yes; fi
 fi
-# The server that this k3s belongs to. Servers that an earlier version made have the member's address alone.
+# The server that this k3s belongs to. A server may have the member's address alone.
 member_name=
 if [ -f "$etc/server" ]; then
   member_name=$(cat "$etc/server")

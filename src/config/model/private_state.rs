@@ -1,7 +1,6 @@
 //! Private state: data that Terraform stores next to a block's state, and sends with each request. No user sees it.
 //!
-//! It is JSON with a version. Earlier provider versions wrote space-separated tokens. Both forms are read, and the next
-//! change writes JSON.
+//! It is JSON with a version, or space-separated tokens. Both forms are read, and a change writes JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +44,7 @@ pub enum PrivateFlag {
     /// The plan keeps the object's block in the configuration. The create of a replacement gets this flag, and so knows
     /// that it is the same block.
     ResourceStaysInConfig,
-    /// The state has a key's value byte for byte. Earlier provider versions stored a sanitized copy.
+    /// The state has a key's value byte for byte. Without this flag it may have a sanitized copy.
     StateHasExactKeyValue,
     /// The configuration gives a key's value in base64.
     KeyValueIsConfiguredAsBase64,
@@ -375,7 +374,7 @@ mod tests {
         }
     }
 
-    /// The legacy format is in users' states, as provider versions without JSON wrote it.
+    /// Users' states have the format of space-separated tokens.
     #[test]
     fn legacy_format_is_decoded() {
         for (private, private_state) in [

@@ -53,9 +53,8 @@ attributes! {
         /// public addresses and pods use those, as if the servers were in several networks. A change restarts the
         /// servers if they are all in one network. Default: false.
         pub remote_agents: Option<bool>,
-        /// Whether the provider sets `flannel-iface` on servers whose default route is not on the private network. Null
-        /// for a cluster that was created by a provider version without this attribute. Such a cluster does not get
-        /// `flannel-iface`, because its agents would stay on the interface of the default route.
+        /// Whether the provider sets `flannel-iface` on servers whose default route is not on the private network. It is
+        /// set when the cluster is created. Null means no, since agents would stay on the interface of the default route.
         pub private_flannel: Option<bool> [computed],
         /// Whether `flannel-backend` defaults to `wireguard-native` even in one network. True for a new cluster. A
         /// cluster for which it is null has that default only across networks, and gets `true` when it shrinks to one.

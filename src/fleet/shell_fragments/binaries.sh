@@ -12,7 +12,7 @@ note_uploaded() {
   shift
   write_text "$uploaded_to/.uploaded" "$({ cat "$uploaded_to/.uploaded" 2>/dev/null || true; printf '%s\n' "$@"; } | sort -u)"
 }
-# note_earlier_upload UNIT VERSION PROGRAM...: marks what the member's state says was uploaded. Earlier versions of the provider left no mark.
+# note_earlier_upload UNIT VERSION PROGRAM...: marks what the member's state says was uploaded. An upload may lack its mark.
 note_earlier_upload() {
   if ! has_unit "$1"; then return 0; fi
   earlier=$(binaries_of "$1")

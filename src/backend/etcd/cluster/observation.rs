@@ -29,7 +29,7 @@ pub(crate) struct ServerObservation {
     pub adoption_is_unfinished: bool,
     /// The token of the cluster that the server's last rollback began.
     pub rolled_back_to: Option<String>,
-    /// The token of the cluster that this rollback ended. Earlier provider versions did not record it.
+    /// The token of the cluster that this rollback ended. The marker may lack it.
     pub rolled_back_from: Option<String>,
     /// The offset of the server's clock from the provider's.
     pub clock_offset: Option<ClockOffset>,

@@ -192,7 +192,7 @@ fn parse_observation(output: &ScriptOutput, topology: &Topology, received_at: Sy
 fn parse_cluster_files(output: &ScriptOutput, topology: &Topology) -> ClusterFilesOnServer {
     ClusterFilesOnServer {
         cluster_token: output.value("token").map(str::to_owned),
-        // Earlier versions of the provider did not record which peer URLs a permit is for.
+        // A permit without peer URLs is for any.
         has_bootstrap_permit: output.value("permit").is_some()
             && output.value("permit-peers").is_none_or(|peers| peers == topology.initial_cluster_with_stable_names()),
         member_data_dir: output.value("data").map(str::to_owned),

@@ -83,7 +83,7 @@ impl Adoption<'_, '_> {
             (observed.adoption.handover.old_peer_hosts.clone(), None)
         };
         let mut plan = self.context.plan_install_for_hosts(observed, &hosts)?;
-        // Earlier providers recorded no hosts. Their certificates have them.
+        // The record of an adoption may lack the hosts. The certificates have them then.
         if hosts.is_empty() && old_data_dir.is_none() {
             plan.files.retain(|file| !self.context.decoded.layout.is_pki_file(&file.path));
         }

@@ -82,7 +82,7 @@ impl<'a, 'b> MemberBackend<'a, 'b> {
         }
         match &observed.permit.initial_cluster {
             Some(peers) => *peers == self.context.decoded.topology.initial_cluster_with_stable_names(),
-            // An earlier version of the provider issued it.
+            // A permit without peer URLs is for the initial members.
             None => self.context.decoded.member.servers_equal_initial_members(),
         }
     }

@@ -64,8 +64,8 @@ impl PriorK3sCluster {
         }
     }
 
-    /// Returns the name of the server whose member runs on this machine. A machine that an earlier provider version set
-    /// up records only its member address, which is looked up.
+    /// Returns the name of the server whose member runs on this machine. A machine may record only its member
+    /// address, which is looked up.
     fn server_name_of_machine(&self, machine: &MachineIdentity) -> Option<String> {
         let installed_name = machine.installed_member_name.as_ref()?;
         let Some(address) = installed_name.strip_prefix('@') else {

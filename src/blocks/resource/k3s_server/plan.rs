@@ -91,7 +91,7 @@ fn plan_binary(prior: &Value, planned: &mut Value, decoded: Option<&DecodedK3sSe
     let keeps_binary =
         planned.get(K3S_SERVER.binary()) == prior.get(K3S_SERVER.binary()) && !prior.get(K3S_SERVER.binary()).is_null();
     let checksum = match checksum.flatten() {
-        // An earlier version of the provider wrote a state without the checksum. The next refresh fills it in.
+        // A state may lack the checksum. The next refresh fills it in.
         _ if keeps_binary && prior.get(K3S_SERVER.binary_sha256()).is_null() => Value::Null,
         Some(checksum) => checksum.into(),
         // The checksum is kept unless a restart is pending, which may accept a replaced binary.

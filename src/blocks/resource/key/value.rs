@@ -29,7 +29,7 @@ pub(super) fn write_only_value(config: &Value) -> Option<Vec<u8>> {
 }
 
 /// Whether the planned value is known to be byte-exact, so that it may be written. With `ignore_changes` it comes from
-/// the state, where an earlier provider version may have altered it.
+/// the state, which may have a sanitized copy unless a private flag says otherwise.
 pub(super) fn planned_value_is_byte_exact(request: &ApplyRequest) -> bool {
     non_secret_value(&request.planned) == non_secret_value(&request.config)
         || PrivateState::decode(&request.private).has_flag(PrivateFlag::StateHasExactKeyValue)

@@ -180,7 +180,7 @@ fn record_installation(state: &mut Value, decoded: &DecodedMember, observed: &Ob
         state.set(MEMBER.revoked_certificates(), revoked_certificates_value(&revoked));
     }
 
-    // An older provider's state has no checksum. Record one for the next refresh to compare with.
+    // A state may lack the checksum. Record one for the next refresh to compare with.
     if state.get(MEMBER.binary_sha256()).is_null() {
         state.set(MEMBER.binary_sha256(), observed.binary.checksum.clone());
     }

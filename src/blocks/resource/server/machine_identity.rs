@@ -21,7 +21,7 @@ impl StoredMachineIdentity {
         Self { identity: facts.machine_identity_digest.clone() }
     }
 
-    /// Decodes a server's private state. `None` for a server that an earlier release created, until its next refresh.
+    /// Decodes a server's private state. `None` if it has no identity, which the next refresh records.
     pub(super) fn decode(private: &[u8]) -> Option<Self> {
         serde_json::from_slice(private).ok()
     }

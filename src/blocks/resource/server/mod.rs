@@ -53,8 +53,7 @@ attributes! {
         /// in a known_hosts file. Null without a bastion.
         bastion_host_key: String [computed, use_state_for_unknown],
         /// A value that changes when an apply finds that the server is a new machine. The change makes Terraform update
-        /// the cluster and the member in the same apply. If a provider version without this attribute created the
-        /// server, the value is null until the machine is first replaced.
+        /// the cluster and the member in the same apply. It may be null until the machine is first replaced.
         machine_revision: String [computed, use_state_for_unknown],
         /// The operating system of the server.
         os: String [computed, use_state_for_unknown],

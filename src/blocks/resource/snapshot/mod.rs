@@ -159,8 +159,7 @@ impl SnapshotResource {
     }
 }
 
-/// Whether the local `file` has the SHA-256 `sha256`. A state of an older provider version identifies its snapshot only
-/// by that checksum.
+/// Whether the local `file` has the SHA-256 `sha256`. A state may identify its snapshot only by that checksum.
 fn file_matches_sha256(file: &std::path::Path, sha256: &Value) -> bool {
     local_checksum(file).is_ok_and(|checksum| sha256.as_str() == Some(checksum.as_str()))
 }

@@ -1,5 +1,5 @@
 //! The key in etcd that has the version of a user's password, so that a snapshot has both. It is separate from the
-//! ownership record, which older providers read as an ID alone.
+//! ownership record, whose format is an ID alone.
 
 use super::user_name;
 use crate::blocks::keys_and_auth::REFRESH_TIMEOUT;

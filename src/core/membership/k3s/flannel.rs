@@ -50,7 +50,7 @@ pub fn interfaces_of_previous_backend(
     prior: Option<&ClusterWideOptions>,
 ) -> Vec<&'static str> {
     let uses = |options: &ClusterWideOptions, backend: &str| options.has_value("flannel-backend", backend);
-    // An earlier release may have changed to WireGuard, and left the interfaces of VXLAN.
+    // A server with WireGuard may still have the interfaces of VXLAN.
     let may_be_left_over = |backend| prior.is_some_and(|prior| uses(prior, backend) || uses(prior, "wireguard-native"));
     INTERFACES_BY_BACKEND
         .into_iter()

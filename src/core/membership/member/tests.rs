@@ -465,7 +465,7 @@ fn a_member_has_two_peer_urls_while_its_port_changes() {
     assert_eq!(step(ListedPeerUrls::DesiredAndOld, true), Step::InstallAndStart(StartMode::Restart));
     assert_eq!(step(ListedPeerUrls::DesiredAndOld, false), Step::PerformOperation(Operation::RemoveOldPeerUrls));
     assert_eq!(step(ListedPeerUrls::OnlyDesired, false), Step::Done);
-    // An earlier provider version left this state: the member listens at the desired port, the list has the old one.
+    // The member listens at the desired port, the list has the old one.
     assert_eq!(step(ListedPeerUrls::OnlyOld, false), Step::PerformOperation(Operation::AddPeerUrl));
     // A port that another process has is no reason to stop the member.
     let taken = MemberFixture {

@@ -26,8 +26,8 @@ impl fmt::Display for TerraformObjectId {
     }
 }
 
-/// Whether the recorded owner of a member, user or service is a newer Terraform object than `object`. Objects of older
-/// provider versions have no ID, and recorded none.
+/// Whether the recorded owner of a member, user or service is a newer Terraform object than `object`. An object without
+/// an ID has recorded none.
 pub fn is_superseded_by_newer_object(
     object: Option<&TerraformObjectId>,
     recorded_owner: Option<&TerraformObjectId>,
@@ -45,10 +45,10 @@ mod tests {
         let (old, new) = (one("0a"), one("1b\n"));
         assert!(is_superseded_by_newer_object(old.as_ref(), new.as_ref()));
         assert!(!is_superseded_by_newer_object(new.as_ref(), new.as_ref()));
-        // Made by an older version, and replaced by this one.
+        // An object without an ID, replaced by one with an ID.
         assert!(is_superseded_by_newer_object(None, new.as_ref()));
         assert!(!is_superseded_by_newer_object(None, None));
-        // The machine was set up again, or what is there was made by an older version.
+        // The machine was set up again, or what is there has no record.
         assert!(!is_superseded_by_newer_object(old.as_ref(), None));
         for bad in ["", " ", "two words", "a;b"] {
             assert_eq!(one(bad), None);

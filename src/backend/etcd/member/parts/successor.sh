@@ -3,7 +3,7 @@
 note=/etc/etcd/$cluster/adopted-from
 if [ -f "$note" ]; then
   place=$(file_setting adopted-data "$note")
-  # Earlier providers did not write that down. A disk for etcd stays in use.
+  # The note may lack that setting. A disk for etcd stays in use.
   if [ -z "$place" ] && [ -n "$(mounts at /var/lib/etcd)" ]; then place=/var/lib/etcd/$cluster; fi
   if [ -z "$place" ] || { [ -z "$(mounts at "$place")" ] && [ -n "$(others_write "${place%/*}")" ]; }; then place=/var/lib/etcd-members/$cluster; fi
   tell place "$place"

@@ -46,7 +46,7 @@ fn the_checksum_of_another_version_or_source_is_not_compared() {
     let applied = member_block("3.6.14", Value::Null, Some("right"));
     let other = observation_with_checksums("other", Some("other"));
     for (prior, planned) in [
-        // A state of an older provider, another version, and the user's own file on the server.
+        // A state without a checksum, another version, and the user's own file on the server.
         (member_block("3.6.14", Value::Null, None), member_block("3.6.14", Value::Null, None)),
         (member_block("3.6.13", Value::Null, Some("right")), applied.clone()),
         (Value::Null, applied.clone()),

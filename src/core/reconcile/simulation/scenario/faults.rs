@@ -37,7 +37,7 @@ pub(crate) enum Fault {
     PauseInEveryLongStep,
     /// An initial member starts after the others have elected a leader.
     LateInitialMember,
-    /// The member on this server has been restarted twice under an earlier provider, and counts the initial voters.
+    /// The member on this server has been restarted twice without settling, and counts the initial voters.
     CountInitialVoters(ServerId),
     /// The settling after the last join has not finished, so all raft snapshots are from before that join.
     LoseSnapshotsSinceLastJoin,
