@@ -153,7 +153,7 @@ attributes! {
         /// The options of k3s, as they are on the server. The token is in a separate file. Sensitive, since `config`
         /// and `datastore` may have secrets.
         configuration: String [computed, sensitive, verbatim],
-        /// The names of the options in `configuration` that last changed or, in a plan, that will change. The value
+        /// The names of the options in `configuration` that last changed or, in a plan, that will change, which restarts k3s. The value
         /// begins with a count of the changes. Null until the first change.
         last_change: String [computed],
         /// The address of this server's etcd member. Null with a `datastore`.

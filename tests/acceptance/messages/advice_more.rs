@@ -22,7 +22,7 @@ use crate::takeover::plain_faults::import_ids;
 /// Returns the configuration with a `recovery` from `survivor` without the members `lost`, including its
 /// `accept_data_loss` sentence.
 fn with_recovery(configuration: &Configuration, survivor: &str, lost: &[&str]) -> Configuration {
-    let whose = if lost.is_empty() { "others".to_owned() } else { lost.join(", ") };
+    let whose = if lost.is_empty() { "other members".to_owned() } else { lost.join(", ") };
     let words = format!("Recover main from {survivor}, and lose the writes that only {whose} had");
     let recovery = format!("{{ survivor = {survivor:?}, lost = {lost:?}, accept_data_loss = {} }}", hcl_string(&words));
     configuration.clone().with_cluster("recovery", recovery)

@@ -70,7 +70,7 @@ fn check_ca_rotation(name: &str, one_way_ms: f64) -> Result<()> {
     ensure!(before.iter().all(|(host, time)| both[host] != *time), "a member does not trust both yet");
     ensure!(pki_file_checksums(&lab, &FIVE_HOSTS, "peer.crt")? == leaves, "certificates are issued in the second step");
 
-    let output = fixture.terraform.apply_rotation_step().context("step 2")?;
+    fixture.terraform.apply_rotation_step().context("step 2")?;
     ensure!(member_start_times(&lab, &FIVE_HOSTS)? == both, "issuing needs no restart");
     for file in ["peer.crt", "peer-client.crt", "server.crt"] {
         ensure!(all_checksums_changed(&leaves, &pki_file_checksums(&lab, &FIVE_HOSTS, file)?), "{file} is the old one");

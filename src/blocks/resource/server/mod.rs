@@ -160,7 +160,6 @@ impl ServerResource {
         let identity = StoredMachineIdentity::from_facts(&machine.facts);
         let prior_identity = StoredMachineIdentity::decode(&request.private).filter(|_| !prior.is_null());
         let is_new = prior_identity.as_ref() != Some(&identity) || model::has_another_instance_id(prior, planned);
-        if is_new {}
         if is_new && prior_identity.is_some() && !may_be_new {
             diagnostics.push(Warning::MachineReplaced { server: &server.name }.into());
         }
