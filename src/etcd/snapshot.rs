@@ -209,13 +209,8 @@ pub(crate) fn read_short_leases(file: &mut File, name: &str) -> Result<Vec<i64>,
 }
 
 pub(crate) fn open_regular_file(path: &Path) -> Result<File, SnapshotError> {
-    let name = path.display().to_string();
-    let unreadable = |source| SnapshotError::Unreadable { path: name.clone(), source };
-    let file = File::open(path).map_err(unreadable)?;
-    if !file.metadata().map_err(unreadable)?.is_file() {
-        return Err(SnapshotError::NotASnapshot { path: name, reason: "it is not a file" });
-    }
-    Ok(file)
+    crate::input::file::open_regular(path)
+        .map_err(|source| SnapshotError::Unreadable { path: path.display().to_string(), source })
 }
 
 fn to_snapshot_error(path: &str, error: bbolt_reader::DatabaseError) -> SnapshotError {

@@ -3,6 +3,7 @@
 //! Every reader of such a text calls [`normalize_whitespace`] first, and calls [`find_common_mistake_in_key_text`] to
 //! explain a text that can't be parsed.
 
+pub mod file;
 mod private_key_redaction;
 
 pub use private_key_redaction::{redact_private_keys, resembles_file_contents};
@@ -10,9 +11,6 @@ pub use private_key_redaction::{redact_private_keys, resembles_file_contents};
 /// Why a text that should hold a key or a certificate can't be used. No message quotes the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyTextError {
-    /// The text is encoded as UTF-16, as Windows PowerShell saves files.
-    #[error("it is saved as UTF-16. Save it as UTF-8")]
-    Utf16,
     /// The line breaks are escape sequences, as after passing through JSON or a shell.
     #[error("it has the two characters \\n in place of its line breaks. Give it with real line breaks")]
     EscapedLineBreaks,
@@ -62,15 +60,10 @@ fn split_after_end_marker(line: &str) -> Option<(&str, &str)> {
     (!rest.is_empty()).then(|| line.split_at(line.len() - rest.len()))
 }
 
-/// Decodes a file's bytes as UTF-8, and normalizes the whitespace.
-///
-/// # Errors
-/// [`KeyTextError::Utf16`].
-pub fn decode(bytes: &[u8]) -> Result<String, KeyTextError> {
-    match bytes {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, _, 0, ..] | [0, _, 0, _, ..] => Err(KeyTextError::Utf16),
-        bytes => Ok(normalize_whitespace(&String::from_utf8_lossy(bytes))),
-    }
+/// Decodes a file's bytes as UTF-8, or as their byte order mark says, and normalizes the whitespace.
+#[must_use]
+pub fn decode(bytes: &[u8]) -> String {
+    normalize_whitespace(&encoding_rs::UTF_8.decode(bytes).0)
 }
 
 /// Returns the mistake in a text that should be the contents of a key or certificate file, if it is a common one.
@@ -78,9 +71,6 @@ pub fn decode(bytes: &[u8]) -> Result<String, KeyTextError> {
 pub fn find_common_mistake_in_key_text(text: &str) -> Option<KeyTextError> {
     let text = normalize_whitespace(text);
     let text = text.trim();
-    if text.contains('\0') {
-        return Some(KeyTextError::Utf16);
-    }
     if text.contains('\n') {
         return None;
     }
@@ -140,7 +130,7 @@ mod tests {
         assert_eq!(normalize_whitespace(SAMPLE_PEM_BLOCK), SAMPLE_PEM_BLOCK);
         assert_eq!(normalize_whitespace(SAMPLE_PEM_BLOCK.trim_end()), SAMPLE_PEM_BLOCK.trim_end());
         for (way, text) in whitespace_variants_for_tests(SAMPLE_PEM_BLOCK) {
-            assert_eq!(decode(text.as_bytes()).as_deref(), Ok(SAMPLE_PEM_BLOCK), "{way}");
+            assert_eq!(decode(text.as_bytes()), SAMPLE_PEM_BLOCK, "{way}");
             assert_eq!(find_common_mistake_in_key_text(&text), None, "{way}");
         }
     }
@@ -159,12 +149,13 @@ mod tests {
         ] {
             assert_eq!(find_common_mistake_in_key_text(&text), wanted, "{text}");
         }
-        for mark in ["", "\u{feff}"] {
-            let units: Vec<u16> = format!("{mark}{SAMPLE_PEM_BLOCK}").encode_utf16().collect();
-            for order in [u16::to_le_bytes, u16::to_be_bytes] {
-                let bytes: Vec<u8> = units.iter().copied().flat_map(order).collect();
-                assert_eq!(decode(&bytes), Err(KeyTextError::Utf16));
-            }
+    }
+
+    #[test]
+    fn utf_16_with_a_byte_order_mark_is_read() {
+        let saved = format!("\u{feff}{}", SAMPLE_PEM_BLOCK.replace('\n', "\r\n"));
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            assert_eq!(decode(&Vec::from_iter(saved.encode_utf16().flat_map(order))), SAMPLE_PEM_BLOCK);
         }
     }
 }

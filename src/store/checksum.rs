@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 /// The file's SHA-256 in hexadecimal.
 pub(crate) fn local_checksum(path: impl AsRef<Path>) -> io::Result<String> {
-    let mut file = std::fs::File::open(path)?;
+    let mut file = crate::input::file::open_regular(path.as_ref())?;
     let mut hash = Sha256::new();
     let mut buffer = vec![0; 1 << 16];
     loop {

@@ -75,7 +75,10 @@ impl dyn Store {
     }
 
     async fn open(&self, file: &str) -> io::Result<File> {
-        let mut contents = self.download_if_remote(file).await?.map_or_else(|| File::open(local_path(file)), Ok)?;
+        let mut contents = self
+            .download_if_remote(file)
+            .await?
+            .map_or_else(|| crate::input::file::open_regular(&local_path(file)), Ok)?;
         contents.rewind()?;
         Ok(contents)
     }

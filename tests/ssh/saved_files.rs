@@ -42,14 +42,31 @@ async fn byte_order_marks_blanks_and_indentation_make_no_difference() {
 }
 
 #[tokio::test]
+async fn files_that_powershell_saves_as_utf_16_are_read() {
+    let server = Sshd::start("");
+    server.known_hosts("HOST KEY");
+    for (attribute, file) in [("private_key_file", "user"), ("known_hosts_file", "known_hosts")] {
+        let text = format!("\u{feff}{}", server.read(file).replace('\n', "\r\n"));
+        let wide = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(log_in(&server, attribute, save_to_file(&server, wide)).await, Ok(()), "{attribute}");
+    }
+}
+
+#[tokio::test]
 async fn an_unreadable_key_is_named_and_not_printed() {
     let server = Sshd::start("");
     let key = server.read("user");
-    let wide =
-        save_to_file(&server, format!("\u{feff}{key}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+    let large = save_to_file(&server, "");
+    std::fs::File::create(&large).and_then(|file| file.set_len(2 << 30)).expect("a sparse file");
+    let pipe = server.path("pipe").display().to_string();
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo").success());
     for (attribute, value, words) in [
-        ("private_key_file", wide.clone(), "UTF-16"),
-        ("known_hosts_file", wide, "UTF-16"),
+        ("private_key_file", large.clone(), "limit of 1 MiB"),
+        ("known_hosts_file", large, "limit of 64 MiB"),
+        ("private_key_file", pipe.clone(), "not a regular file"),
+        ("known_hosts_file", pipe.clone(), "not a regular file"),
+        ("config_file", pipe, "not a regular file"),
+        ("known_hosts_file", "/dev/zero".to_owned(), "not a regular file"),
         ("known_hosts_file", "/not/there".to_owned(), "/not/there: there is no such file"),
         ("private_key", key.replace('\n', "\\n"), "\\n in place of"),
         ("private_key", "~/.ssh/id_ed25519".to_owned(), "set ssh.private_key_file"),

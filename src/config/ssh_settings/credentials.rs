@@ -27,7 +27,7 @@ fn certificate_matches_key(certificate: &str, key: Option<&LoginIdentity>) -> bo
 }
 
 fn read_text(path: &Path) -> io::Result<String> {
-    input::decode(&std::fs::read(path)?).map_err(|flaw| io::Error::new(io::ErrorKind::InvalidData, flaw))
+    input::file::read_text(path, input::file::MAX_KEY_MIB)
 }
 
 fn is_certificate_file(path: &Path) -> bool {

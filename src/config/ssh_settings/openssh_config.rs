@@ -107,6 +107,13 @@ impl HostSettingsCache {
 }
 
 fn run_ssh_to_print_config(file: &str, query: &HostQuery, option: Option<&str>) -> Result<String, SshConfigError> {
+    let to_error = |detail: String| SshConfigError::OpenSshConfigFailed { host: query.host.clone(), detail };
+    // ssh reports a missing file itself, but would wait for a named pipe.
+    if let Err(error) = crate::input::file::open_regular(&local_path(file))
+        && error.kind() == std::io::ErrorKind::InvalidInput
+    {
+        return Err(to_error(format!("{file} can't be read: {error}")));
+    }
     let mut ssh = Command::new("ssh");
     ssh.arg("-G");
     if file != DEFAULT_CONFIG_FILE {
@@ -121,7 +128,6 @@ fn run_ssh_to_print_config(file: &str, query: &HostQuery, option: Option<&str>) 
     if let Some(user) = &query.user {
         ssh.arg("-l").arg(user);
     }
-    let to_error = |detail: String| SshConfigError::OpenSshConfigFailed { host: query.host.clone(), detail };
     let output = ssh.arg("--").arg(&query.host).output();
     let output = output.map_err(|error| to_error(format!("the ssh binary can't be started: {error}")))?;
     if !output.status.success() {

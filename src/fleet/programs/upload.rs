@@ -1,6 +1,5 @@
 //! The plan's check of the local file that a member's `upload` names.
 
-use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
@@ -35,12 +34,8 @@ fn check_tool(server: &str, file: &Path) -> Option<Diagnostic> {
 }
 
 fn kind_of_local_file(path: &Path) -> io::Result<FileKind> {
-    let metadata = path.metadata()?;
-    // Opening a named pipe would block.
-    if !metadata.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
-    }
+    let file = crate::input::file::open_regular(path)?;
     let mut head = Vec::new();
-    File::open(path)?.take(HEAD_BYTES).read_to_end(&mut head)?;
-    Ok(FileKind::of(&head, metadata.len()))
+    (&file).take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(FileKind::of(&head, file.metadata()?.len()))
 }

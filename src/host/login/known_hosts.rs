@@ -341,11 +341,8 @@ impl KnownKeysOfHost {
 pub fn read(paths: &[PathBuf]) -> Result<Vec<Entry>, (PathBuf, io::Error)> {
     let mut entries = Vec::new();
     for path in paths {
-        match std::fs::read(path) {
-            Ok(bytes) => {
-                let text = input::decode(&bytes).map_err(|flaw| (path.clone(), io::Error::other(flaw)))?;
-                entries.extend(parse(&text, path));
-            }
+        match input::file::read_text(path, input::file::MAX_KNOWN_HOSTS_MIB) {
+            Ok(text) => entries.extend(parse(&text, path)),
             // HOME may be no directory (`/dev/null`) where nothing is meant to be read.
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
             Err(error) => return Err((path.clone(), error)),

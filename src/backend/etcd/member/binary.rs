@@ -7,9 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use sha2::{Digest, Sha256};
-use tokio::io::AsyncReadExt;
-
 use super::derived_settings::{BinarySourceModel, MemberModel};
 use super::observation::ObservedMemberServer;
 use crate::etcd::layout::{PathError, ServerPath, binaries_dir, fallback_binaries_dir};
@@ -24,6 +21,7 @@ use crate::fleet::shell_fragments::BINARY_OWNERSHIP_FUNCTIONS;
 use crate::host::platform;
 use crate::host::shell_quoting::quote;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script, ScriptOutput, Upload, UploadError};
+use crate::store::checksum::local_checksum;
 use file_ownership::UploadedBinaries;
 
 #[derive(Debug, thiserror::Error)]
@@ -398,17 +396,9 @@ fn local_binaries_to_upload(local: &str) -> Result<Vec<(PathBuf, &'static str)>,
 
 async fn sha256_of(path: &Path) -> Result<String, BinaryError> {
     let unreadable = |source| BinaryError::LocalFileUnreadable { path: path.display().to_string(), source };
-    let mut file = tokio::fs::File::open(path).await.map_err(unreadable)?;
-    let mut hash = Sha256::new();
-    let mut buffer = vec![0u8; 1 << 18];
-    loop {
-        let read = file.read(&mut buffer).await.map_err(unreadable)?;
-        if read == 0 {
-            break;
-        }
-        hash.update(&buffer[..read]);
-    }
-    Ok(data_encoding::HEXLOWER.encode(&hash.finalize()))
+    let file = path.to_owned();
+    let hashed = tokio::task::spawn_blocking(|| local_checksum(file)).await;
+    hashed.unwrap_or_else(|error| Err(error.into())).map_err(unreadable)
 }
 
 /// Returns the URL of the archive that the server downloads, with the user's or the provider's checksum for it.
