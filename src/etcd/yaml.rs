@@ -4,6 +4,9 @@
 //! An alias repeats all of its anchor, so a file of ten kilobytes can expand to gigabytes. No real file for etcd or k3s
 //! is written in this way.
 //!
+//! serde-saphyr can't replace the tree: it lets `'1'` overwrite `1`, decodes `!!binary`, and rejects a file for one
+//! large number.
+//!
 //! etcd converts its file to JSON and reads that. So does this module: [`Options`] is a JSON object.
 
 mod scalar;

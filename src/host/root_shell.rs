@@ -20,7 +20,7 @@ use super::login::target::Sudo;
 use super::output::ScriptOutput;
 use super::script::Script;
 use super::secret::Secret;
-use super::server_text_sanitizing::{decode_lossy, last_lines};
+use super::server_text_sanitizing::last_lines;
 use crate::ambient::random;
 use crate::host::ssh::{ChannelStream, RemoteCommand, SshConnection};
 use marked_output_parser::{MAX_STDERR_BYTES, MAX_STDOUT_BYTES, MarkedOutputParser, OutputLimitExceeded};
@@ -345,7 +345,7 @@ impl RunningRootShell {
         }
 
         let became_root = self.has_completed_any_script || partial_output.stdout.has_start_mark();
-        let stderr = decode_lossy(partial_output.stderr.buffered_bytes());
+        let stderr = String::from_utf8_lossy(partial_output.stderr.buffered_bytes());
         match (ssh.status().close_reason(), error) {
             (Some(reason), _) => ShellError::ConnectionLost { script_was_sent, detail: reason.to_owned() },
             (None, Some(error)) => ShellError::ConnectionLost { script_was_sent, detail: error.to_string() },
@@ -354,9 +354,9 @@ impl RunningRootShell {
                 detail: format!("the root shell exited. {}", last_lines(&stderr, LINES_IN_MESSAGES)),
             },
             // A forced command writes its message to standard output.
-            (None, None) if stderr.trim().is_empty() => {
-                ShellError::BecomeRoot(parse_become_root_error(&decode_lossy(partial_output.stdout.buffered_bytes())))
-            }
+            (None, None) if stderr.trim().is_empty() => ShellError::BecomeRoot(parse_become_root_error(
+                &String::from_utf8_lossy(partial_output.stdout.buffered_bytes()),
+            )),
             (None, None) => ShellError::BecomeRoot(parse_become_root_error(&stderr)),
         }
     }

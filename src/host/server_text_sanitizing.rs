@@ -8,18 +8,6 @@ const MAX_LINE_CHARS: usize = 400;
 /// are.
 const CONTINUATION_INDENT: &str = "\n  ";
 
-/// Decodes bytes as UTF-8, with `?` for each invalid sequence. The result is never longer than the input.
-pub fn decode_lossy(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        text.push_str(chunk.valid());
-        if !chunk.invalid().is_empty() {
-            text.push('?');
-        }
-    }
-    text
-}
-
 /// Collapses all whitespace and control characters into single spaces, and truncates the resulting line.
 pub fn to_single_line(text: &str) -> String {
     let is_break = |character: char| character.is_whitespace() || character.is_control();

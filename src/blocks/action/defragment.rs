@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytesize::ByteSize;
+
 use super::invocation::{
-    self, ActionInvocation, COMMON, MaintenanceBackend, format_bytes, maintenance_members_from_survey,
-    server_name_or_id,
+    self, ActionInvocation, COMMON, MaintenanceBackend, maintenance_members_from_survey, server_name_or_id,
 };
 use crate::core::membership::leadership::LeaderPreference;
 use crate::core::membership::maintenance::{SurveyedMember, free_bytes_to_defragment};
@@ -43,7 +44,7 @@ impl DefragmentAction {
         .await
         .map_err(|loop_error| invocation.maintenance_error(loop_error))?;
         let total_bytes = freed_by_member.iter().copied().fold(0, u64::saturating_add);
-        progress.report(format!("{} freed on {} members", format_bytes(total_bytes), freed_by_member.len()));
+        progress.report(format!("{} freed on {} members", ByteSize(total_bytes), freed_by_member.len()));
         Ok(())
     }
 }
@@ -96,8 +97,8 @@ impl Backend for MaintenanceBackend<'_> {
         let status_before = api.status(QUERY_TIMEOUT).await.map_err(|error| member_error(error.to_string()))?;
         progress.report(format!(
             "{name}: the database has {}, of which {} are in use",
-            format_bytes(status_before.db_size.unwrap_or(0)),
-            format_bytes(status_before.db_size_in_use.unwrap_or(0))
+            ByteSize(status_before.db_size.unwrap_or(0)),
+            ByteSize(status_before.db_size_in_use.unwrap_or(0))
         ));
         api.defragment(invocation.remaining_time()).await.map_err(|error| member_error(error.to_string()))?;
 
@@ -106,7 +107,7 @@ impl Backend for MaintenanceBackend<'_> {
             .map_err(|error| member_error(error.to_string()))?;
         let new_size = status_after.db_size.unwrap_or(0);
         let freed_bytes = status_before.db_size.unwrap_or(0).saturating_sub(new_size);
-        progress.report(format!("{name}: {} now, {} freed", format_bytes(new_size), format_bytes(freed_bytes)));
+        progress.report(format!("{name}: {} now, {} freed", ByteSize(new_size), ByteSize(freed_bytes)));
         Ok(freed_bytes)
     }
 }

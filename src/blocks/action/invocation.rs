@@ -1,6 +1,5 @@
 //! One invocation of an action: its cluster, its connections and its deadline.
 
-mod byte_size;
 mod common_attributes;
 mod maintenance_backend;
 
@@ -9,6 +8,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::time::Instant;
+
+use bytesize::ByteSize;
 
 use crate::backend::k3s::etcd_client::borrow_client_certificate;
 use crate::config::distribution_wording::Distribution;
@@ -27,7 +28,6 @@ use crate::plugin::block::ProgressReporter;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
-pub(super) use byte_size::format_bytes;
 pub(super) use common_attributes::{
     COMMON, check_server_exists, validate, with_common_attributes, with_timeout_for_each_member,
 };
@@ -156,8 +156,8 @@ impl<'a> ActionInvocation<'a> {
                      reserve of 61 MiB for the next WAL file. etcd would exit \
                      on a full disk. Free space on that disk or enlarge it, and run this action again. To defragment only the other members, name \
                      them in `servers`.",
-                    format_bytes(free_bytes),
-                    format_bytes(needed_bytes)
+                    ByteSize(free_bytes),
+                    ByteSize(needed_bytes)
                 );
                 self.error_at_cluster_attribute("was not defragmented completely", detail)
             }

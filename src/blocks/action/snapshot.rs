@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use super::invocation::{self, ActionInvocation, COMMON, format_bytes};
+use bytesize::ByteSize;
+
+use super::invocation::{self, ActionInvocation, COMMON};
 use crate::blocks::snapshot::diagnostics::{snapshot_failed_error, stored_snapshot_warnings};
 use crate::blocks::snapshot::encryption_check::check_snapshot_encryption;
 use crate::blocks::snapshot::schema::{self, SnapshotModel};
@@ -57,7 +59,7 @@ impl SnapshotAction {
         progress.report(format!(
             "{}: {}, revision {}, sha256 {}",
             snapshot.file,
-            format_bytes(snapshot.snapshot_info.size),
+            ByteSize(snapshot.snapshot_info.size),
             snapshot.snapshot_info.revision,
             snapshot.snapshot_info.sha256
         ));

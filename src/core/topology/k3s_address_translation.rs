@@ -11,6 +11,8 @@ mod nftables_rules;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use ipnet::Ipv4Net;
+
 use super::error::{AddressField, ServerField};
 use super::names::{ClusterName, ServerName};
 use super::server::Server;
@@ -30,10 +32,7 @@ const DEFAULT_POD_AND_SERVICE_CIDRS: [&str; 2] = ["10.42.0.0/16", "10.43.0.0/16"
 
 /// A range of addresses for members whose servers' own addresses are not unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct VirtualAddressPool {
-    network_address: u32,
-    prefix_length: u8,
-}
+pub struct VirtualAddressPool(Ipv4Net);
 
 impl VirtualAddressPool {
     /// Parses a range such as `100.64.77.0/24`.
@@ -42,35 +41,23 @@ impl VirtualAddressPool {
     /// [`TranslationError::InvalidPool`].
     pub fn parse(text: &str) -> Result<Self, TranslationError> {
         let invalid = |reason| TranslationError::InvalidPool { text: text.to_owned(), reason };
-        let (address, prefix_length) = text.split_once('/').ok_or(invalid("it has no /"))?;
-        let address: Ipv4Addr = address.parse().map_err(|_| invalid("it is not an IPv4 range"))?;
-        let prefix_length: u8 = prefix_length.parse().map_err(|_| invalid("its prefix length is not a number"))?;
-        if !(8..=30).contains(&prefix_length) {
+        let range: Ipv4Net = text.parse().map_err(|_| invalid("it is not an IPv4 range with a prefix length"))?;
+        if !(8..=30).contains(&range.prefix_len()) {
             return Err(invalid("its prefix length has to be between 8 and 30"));
         }
-        let pool = Self { network_address: u32::from(address), prefix_length };
-        if pool.network_address & pool.host_mask() != 0 {
+        if range != range.trunc() {
             return Err(invalid("its address is not the first address of the range"));
         }
-        Ok(pool)
-    }
-
-    fn host_mask(self) -> u32 {
-        u32::MAX >> self.prefix_length
+        Ok(Self(range))
     }
 
     #[must_use]
     pub fn contains(self, address: Ipv4Addr) -> bool {
-        u32::from(address) & !self.host_mask() == self.network_address
+        self.0.contains(&address)
     }
 
     fn overlaps(self, other: Self) -> bool {
-        self.contains(Ipv4Addr::from(other.network_address)) || other.contains(Ipv4Addr::from(self.network_address))
-    }
-
-    /// The pool's usable addresses: all but the first and the last.
-    fn host_addresses(self) -> impl Iterator<Item = Ipv4Addr> {
-        (self.network_address + 1..self.network_address + self.host_mask()).map(Ipv4Addr::from)
+        self.0.contains(&other.0) || other.0.contains(&self.0)
     }
 }
 
@@ -346,7 +333,7 @@ fn assign_member_addresses(
         let address = match assigned.get(name) {
             Some(address) => Some(*address),
             None if !is_shared => Some(private_ip),
-            None => pool.host_addresses().find(|address| !taken.contains(address)),
+            None => pool.0.hosts().find(|address| !taken.contains(address)),
         };
         match address {
             Some(address) => {

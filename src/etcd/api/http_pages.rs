@@ -134,7 +134,7 @@ impl HttpPageClient {
         if bytes.len() > MAX_HTTP_PAGE_BYTES {
             return Err(too_large_error());
         }
-        Ok(String::from_utf8(bytes).unwrap_or_else(|error| server_text_sanitizing::decode_lossy(error.as_bytes())))
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     fn connection_error(&self, error: &(dyn std::error::Error + 'static)) -> ApiError {

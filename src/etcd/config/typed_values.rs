@@ -24,14 +24,8 @@ pub(super) fn to_typed_value(kind: OptionValueType, value: &str) -> Result<Value
 
 /// The bytes that a size such as `8GB` probably means. etcd's documentation uses these units for powers of 1024.
 pub(super) fn size_in_bytes(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-    let scale: u32 = match unit.trim().to_lowercase().trim_end_matches(['i', 'b']) {
-        "k" => 1 << 10,
-        "m" => 1 << 20,
-        "g" => 1 << 30,
-        _ => return None,
-    };
-    Some((number.parse::<f64>().ok()? * f64::from(scale)) as u64)
+    let in_binary_units = format!("{}iB", text.trim_end_matches(['i', 'I', 'b', 'B']));
+    Some(in_binary_units.parse::<bytesize::ByteSize>().ok()?.as_u64())
 }
 
 /// Go's `time.ParseDuration` for durations that aren't negative, in nanoseconds. A fraction finer than a

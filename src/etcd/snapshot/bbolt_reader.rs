@@ -2,6 +2,7 @@
 //! walk down a tree of pages. Nothing in the file is trusted: every length is checked, and no walk can loop.
 
 use std::fs::File;
+use std::hash::Hasher as _;
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 
 use super::DatabaseMetadata;
@@ -312,9 +313,9 @@ fn parse_meta_page(page: &[u8]) -> Option<MetaPage> {
 }
 
 fn fnv1a(bytes: &[u8]) -> u64 {
-    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
-    const PRIME: u64 = 0x0100_0000_01b3;
-    bytes.iter().fold(OFFSET_BASIS, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(PRIME))
+    let mut hasher = fnv::FnvHasher::default();
+    hasher.write(bytes);
+    hasher.finish()
 }
 
 /// The main part of a revision as etcd writes it: eight bytes, an underscore, and what follows.

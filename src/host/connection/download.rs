@@ -17,7 +17,7 @@ use crate::host::root_shell::protocol::ScriptFrame;
 use crate::host::root_shell::random_nonce;
 use crate::host::script::Script;
 use crate::host::script::fragment::ShellFragment;
-use crate::host::server_text_sanitizing::{decode_lossy, to_single_line};
+use crate::host::server_text_sanitizing::to_single_line;
 use crate::host::shell_quoting::without_comments;
 use crate::host::ssh::{ChannelStream, SshConnection};
 
@@ -92,7 +92,7 @@ impl Host {
         let mut next_probes: &[Probe] = &[];
         let mut lines = (&mut channel).take(MAX_TEXT_BYTES).split(b'\n');
         while let Some(line) = lines.next_segment().await? {
-            let line = decode_lossy(&line);
+            let line = String::from_utf8_lossy(&line);
             let Some(answer) = line.strip_prefix(mark) else {
                 continue;
             };
@@ -125,7 +125,7 @@ async fn last_error_line(stderr: &mut ChannelStream, mark: &str) -> String {
     let mut bytes = Vec::new();
     // What has arrived by then is enough.
     let _ = timeout(STDERR_TIMEOUT, stderr.take(MAX_TEXT_BYTES).read_to_end(&mut bytes)).await;
-    let text = decode_lossy(&bytes);
+    let text = String::from_utf8_lossy(&bytes);
     let line = text.lines().rfind(|line| !line.is_empty() && !line.starts_with(mark));
     to_single_line(line.unwrap_or("its script ended without a message")).chars().take(MAX_REASON_CHARS).collect()
 }

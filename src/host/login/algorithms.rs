@@ -1,5 +1,7 @@
 //! The algorithms of the SSH handshake: those that the provider accepts, and those that a server offers.
 
+use ssh_encoding::{Decode as _, Decoder};
+
 /// Host key algorithms, the best first. SHA-1 and DSA are left out, as OpenSSH does since 8.8.
 pub(crate) const HOST_KEY_ALGORITHMS: &[&str] = &[
     "ssh-ed25519",
@@ -142,15 +144,12 @@ impl ServerAlgorithmOffer {
 
     fn parse_name_lists(bytes: &[u8]) -> Option<Self> {
         // Sixteen random bytes come first.
-        let mut rest = bytes.get(16..)?;
+        let mut lists = Decoder::from_bytes(bytes.get(16..)?).ok()?;
         let mut next_list = || {
-            let (length, body) = rest.split_first_chunk::<4>()?;
-            let (names, next) = body.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-            rest = next;
-            let names = std::str::from_utf8(names).ok()?.split(',');
+            let names = String::decode(&mut lists).ok()?;
             // The names go into messages.
             let is_printable = |name: &&str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
-            Some(names.filter(is_printable).map(str::to_owned).collect::<Vec<_>>())
+            Some(names.split(',').filter(is_printable).map(str::to_owned).collect::<Vec<_>>())
         };
         Some(Self {
             key_exchanges: next_list()?,

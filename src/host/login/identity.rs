@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use ssh_encoding::{Decode as _, Decoder};
+
 use super::known_hosts::HostKey;
 
 /// The first bytes of a decoded OpenSSH private key.
@@ -27,17 +29,17 @@ impl LoginIdentity {
         }
         let fields = block.contents().strip_prefix(OPENSSH_KEY_MAGIC)?;
         // Cipher, how its key is derived, and the options of that; then the number of keys, which is one.
-        let mut rest = skip_ssh_strings(fields, 3)?.get(size_of::<u32>()..)?;
-        HostKey::from_wire_format(read_ssh_string(&mut rest)?).map(Self)
+        let rest = skip_ssh_strings(fields, 3)?.get(size_of::<u32>()..)?;
+        HostKey::from_wire_format(&Vec::<u8>::decode(&mut Decoder::from_bytes(rest).ok()?).ok()?).map(Self)
     }
 
     /// Whether a private key in any form needs a passphrase.
     pub fn private_key_needs_passphrase(text: &str) -> bool {
         if let Ok(block) = pem::parse(text)
-            && let Some(mut fields) = block.contents().strip_prefix(OPENSSH_KEY_MAGIC)
-            && let Some(cipher) = read_ssh_string(&mut fields)
+            && let Some(fields) = block.contents().strip_prefix(OPENSSH_KEY_MAGIC)
+            && let Ok(cipher) = Decoder::from_bytes(fields).and_then(|mut fields| String::decode(&mut fields))
         {
-            return cipher != b"none";
+            return cipher != "none";
         }
         text.contains("ENCRYPTED")
     }
@@ -89,18 +91,11 @@ impl fmt::Debug for LoginIdentity {
     }
 }
 
-/// Reads one length-prefixed string of SSH's wire format (RFC 4251, 5), and advances `rest` past it. `None` if it is
-/// truncated.
-pub(crate) fn read_ssh_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (length, body) = rest.split_first_chunk::<4>()?;
-    let (string, next) = body.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-    *rest = next;
-    Some(string)
-}
-
-fn skip_ssh_strings(mut bytes: &[u8], count: usize) -> Option<&[u8]> {
+/// What follows the first `count` strings of SSH's wire format (RFC 4251, 5).
+fn skip_ssh_strings(bytes: &[u8], count: usize) -> Option<&[u8]> {
+    let mut decoder = Decoder::from_bytes(bytes).ok()?;
     for _ in 0..count {
-        read_ssh_string(&mut bytes)?;
+        decoder.drain_prefixed().ok()?;
     }
-    Some(bytes)
+    bytes.get(bytes.len() - decoder.remaining_len()..)
 }

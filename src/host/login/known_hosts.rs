@@ -8,6 +8,7 @@ use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use sha2::{Digest as _, Sha256};
+use ssh_encoding::{Decode as _, Decoder};
 
 use crate::input;
 
@@ -23,10 +24,9 @@ pub struct HostKey {
 impl HostKey {
     /// Parses a key in SSH's wire format (RFC 4253, 6.6). `None` if it does not start with the name of an algorithm.
     pub fn from_wire_format(blob: &[u8]) -> Option<Self> {
-        let (length, rest) = blob.split_first_chunk()?;
-        let algorithm = std::str::from_utf8(rest.get(..u32::from_be_bytes(*length) as usize)?).ok()?;
+        let algorithm = String::decode(&mut Decoder::from_bytes(blob).ok()?).ok()?;
         let is_printable = !algorithm.is_empty() && algorithm.bytes().all(|byte| byte.is_ascii_graphic());
-        is_printable.then(|| Self { algorithm: algorithm.to_owned(), wire_format_bytes: blob.to_vec() })
+        is_printable.then(|| Self { algorithm, wire_format_bytes: blob.to_vec() })
     }
 
     /// Parses an OpenSSH line, `ssh-ed25519 AAAA… [comment]`. `None` if the line is malformed, or names a different
@@ -171,32 +171,7 @@ pub fn known_hosts_name(host: &str, port: u16) -> String {
 
 /// Whether `name` matches `pattern`, with `*` and `?` as in OpenSSH.
 fn matches_wildcard_pattern(pattern: &str, name: &str) -> bool {
-    let pattern = pattern.as_bytes();
-    let name = name.as_bytes();
-    let mut pattern_index = 0;
-    let mut name_index = 0;
-    let mut last_star = None;
-    while name_index < name.len() {
-        match pattern.get(pattern_index) {
-            Some(b'*') => {
-                last_star = Some((pattern_index, name_index));
-                pattern_index += 1;
-            }
-            Some(&byte) if byte == b'?' || byte == name[name_index] => {
-                pattern_index += 1;
-                name_index += 1;
-            }
-            _ => match last_star {
-                Some((star, matched_up_to)) => {
-                    last_star = Some((star, matched_up_to + 1));
-                    pattern_index = star + 1;
-                    name_index = matched_up_to + 1;
-                }
-                None => return false,
-            },
-        }
-    }
-    pattern[pattern_index..].iter().all(|&byte| byte == b'*')
+    wildmatch::WildMatch::new(pattern).matches(name)
 }
 
 /// The trusted and revoked keys of one machine.

@@ -16,7 +16,7 @@ use super::sudo_dialog::{PROMPT_ARGUMENT, ROOT_MARK, START_MARK};
 use crate::host::errors::BecomeRootError;
 use crate::host::login::target::Sudo;
 use crate::host::output::ScriptOutput;
-use crate::host::server_text_sanitizing::{decode_lossy, last_lines, to_single_line};
+use crate::host::server_text_sanitizing::{last_lines, to_single_line};
 use crate::host::shell_quoting::quote;
 
 const FRAME_HEADER_MAGIC: &str = "terraform-provider-etcd-frame";
@@ -168,8 +168,8 @@ impl ScriptFrame {
         let (stderr_bytes, _) = stderr.text_and_exit_code()?;
         let code = std::str::from_utf8(code).ok().and_then(|code| code.parse().ok());
         Some(ScriptOutput::new(
-            &decode_lossy(stdout_bytes),
-            decode_lossy(stderr_bytes),
+            &String::from_utf8_lossy(stdout_bytes),
+            String::from_utf8_lossy(stderr_bytes).into_owned(),
             code.unwrap_or(UNREADABLE_EXIT_CODE),
             mark,
         ))

@@ -125,7 +125,7 @@ impl ClusterWideOptions {
 
 /// The address that k3s gives to the cluster DNS by default: the tenth one of the service range.
 fn default_dns_address(range: &str) -> String {
-    let first = range.split_once('/').and_then(|(first, _)| first.parse::<Ipv4Addr>().ok());
+    let first = range.parse::<ipnet::Ipv4Net>().ok().map(|range| range.addr());
     match first.and_then(|first| u32::from(first).checked_add(10)) {
         Some(tenth) => Ipv4Addr::from(tenth).to_string(),
         None => format!("the tenth address of {range}"),

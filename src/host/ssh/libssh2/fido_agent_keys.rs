@@ -7,10 +7,10 @@
 use std::io::{self, Read, Write as _};
 use std::path::Path;
 
+use ssh_encoding::{Decode as _, Decoder, Encode as _};
 use ssh2::{ErrorCode, PublicKey, Session};
 
 use super::codes;
-use crate::host::login::identity::read_ssh_string;
 use crate::host::platform::{Socket, intercept_agent};
 
 const AGENT_SIGN_RESPONSE_TYPE: u8 = 14;
@@ -35,10 +35,9 @@ pub(super) fn log_in(session: &Session, user: &str, socket: Option<&Path>, key: 
 
 fn relay_agent_messages(mut library_socket: Socket, mut agent_socket: Socket) -> io::Result<()> {
     loop {
-        agent_socket.write_all(&encode_ssh_string(&read_agent_message(&mut library_socket)?))?;
+        write_agent_message(&mut agent_socket, &read_agent_message(&mut library_socket)?)?;
         let response = read_agent_message(&mut agent_socket)?;
-        library_socket
-            .write_all(&encode_ssh_string(&wrap_fido_signature_for_libssh2(&response).unwrap_or(response)))?;
+        write_agent_message(&mut library_socket, &wrap_fido_signature_for_libssh2(&response).unwrap_or(response))?;
     }
 }
 
@@ -50,18 +49,16 @@ fn read_agent_message(reader: &mut impl Read) -> io::Result<Vec<u8>> {
     Ok(message)
 }
 
-fn encode_ssh_string(bytes: &[u8]) -> Vec<u8> {
-    [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
+fn write_agent_message(socket: &mut Socket, message: &[u8]) -> io::Result<()> {
+    socket.write_all(&message.encode_vec().map_err(|_| io::ErrorKind::InvalidData)?)
 }
 
 fn wrap_fido_signature_for_libssh2(response: &[u8]) -> Option<Vec<u8>> {
-    let mut signature = read_ssh_string(&mut response.strip_prefix(&[AGENT_SIGN_RESPONSE_TYPE])?)?;
-    let algorithm = read_ssh_string(&mut signature)?;
-    Some(
-        [
-            vec![AGENT_SIGN_RESPONSE_TYPE],
-            encode_ssh_string(&[encode_ssh_string(algorithm), encode_ssh_string(signature)].concat()),
-        ]
-        .concat(),
-    )
+    let mut fields = Decoder::from_bytes(response.strip_prefix(&[AGENT_SIGN_RESPONSE_TYPE])?).ok()?;
+    let signature = Vec::<u8>::decode(&mut fields).ok()?;
+    let mut parts = Decoder::from_bytes(&signature).ok()?;
+    let algorithm = String::decode(&mut parts).ok()?;
+    let after_algorithm = &signature[signature.len() - parts.remaining_len()..];
+    let wrapped = [algorithm.encode_vec().ok()?, after_algorithm.encode_vec().ok()?].concat();
+    Some([vec![AGENT_SIGN_RESPONSE_TYPE], wrapped.encode_vec().ok()?].concat())
 }
