@@ -2,6 +2,7 @@
 
 mod process_options;
 
+use crate::etcd::urls;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -55,20 +56,11 @@ pub struct ListenUrl {
 }
 
 impl ListenUrl {
-    /// Parses a URL as etcd writes it: with a port, and without a path. `None` if it is malformed.
+    /// Parses an HTTP or HTTPS URL. `None` if it is malformed.
     #[must_use]
     pub fn parse(url: &str) -> Option<Self> {
-        let (scheme, authority) = url.trim().split_once("://")?;
-        let (host, port) = authority.trim_end_matches('/').rsplit_once(':')?;
-        Some(Self {
-            is_https: match scheme {
-                "http" => false,
-                "https" => true,
-                _ => return None,
-            },
-            host: host.trim_matches(['[', ']']).to_owned(),
-            port: port.parse().ok()?,
-        })
+        let (host, port) = urls::host_and_port(url)?;
+        Some(Self { is_https: urls::is_https(url)?, host, port })
     }
 
     /// The URL's host as an IP address. `None` if it is a name.

@@ -22,6 +22,7 @@ pub mod service_unit;
 pub mod snapshot;
 pub mod textfile_metrics;
 mod tls_name_verifier;
+pub mod urls;
 pub mod version;
 pub mod wal;
 pub mod yaml;

@@ -24,6 +24,7 @@ use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::topology::{AdvertisedClientUrlKind, raft_timing};
 use crate::etcd::layout::choose_default_data_dir;
 use crate::etcd::snapshot::series::Series;
+use crate::etcd::urls;
 use crate::etcd::{binary_version, certificates, yaml};
 use crate::fleet::members::removal_outcome::object_id_for_import;
 use crate::fleet::servers::connections::Connections;
@@ -355,18 +356,17 @@ fn server_list<T>(servers: &BTreeMap<String, T>) -> String {
 }
 
 /// Takes apart a member's peer URL, `<scheme>://<server>.<domain>:<port>`. The error is the explanation for the user.
-fn peer_scheme_and_domain<'a>(server: &str, options: &'a yaml::Options) -> Result<(&'a str, &'a str), String> {
+fn peer_scheme_and_domain(server: &str, options: &yaml::Options) -> Result<(&'static str, String), String> {
     let text = |key: &str| options.get(key).and_then(serde_json::Value::as_str);
     let url = text("initial-advertise-peer-urls").unwrap_or_default();
-    let (scheme, authority) = url.split_once("://").unwrap_or_default();
-    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+    let host = urls::dns_name(url).unwrap_or_default();
     let Some(domain) = host.strip_prefix(&format!("{server}.")) else {
         return Err(format!(
             "The member on server {server} has the peer URL {url:?}, but this provider puts the member's name into each peer URL. Check that the key \
              of each server in `servers` is the server's name."
         ));
     };
-    Ok((scheme, domain))
+    Ok((if urls::is_https(url) == Some(true) { "https" } else { "http" }, domain.to_owned()))
 }
 
 /// The attribute `certificate_authorities`, without keys. The error is the explanation for the user.

@@ -1,9 +1,8 @@
 //! The password for a `url` from which servers download a binary. It is write-only, since plans and states show `url`.
 
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-
 use crate::config::declare::attributes;
 use crate::config::field::Field;
+use crate::etcd::urls::{self, Login};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
@@ -12,7 +11,7 @@ attributes! {
     /// The download attributes that a member's `binary` and a k3s server's `install` have in common.
     pub struct DownloadUrlModel as DOWNLOAD {
         url: String,
-        // Terraform shows no write-only value. If it were sensitive too, the plan of an older state would update each
+        // Terraform shows no write-only value. If it were sensitive too, the plan of a state without it would update each
         // member.
         /// The password of the user in `url`, such as `https://user@mirror.example/file`. Never stored.
         url_password_wo: String [write_only],
@@ -28,13 +27,14 @@ pub fn validate_url_and_password(source: &Value, path: &Path) -> Diagnostics {
         return Diagnostics::new();
     };
     let password = source.get(URL_PASSWORD_FIELD);
-    let detail = match split_url_user(url) {
-        Some((user, _)) if user.contains(':') => {
+    let detail = match urls::login(url) {
+        Err(error) => format!("`url` is not a valid URL: {error}."),
+        Ok(Login::UserAndPassword) => {
             format!(
                 "Plans and states show `url`, so it must not contain a password. Write the password in {URL_PASSWORD_FIELD}."
             )
         }
-        None if !password.is_null() => {
+        Ok(Login::Anonymous) if !password.is_null() => {
             format!("{URL_PASSWORD_FIELD} is set, but `url` has no user name. Write https://<user>@…")
         }
         _ => return Diagnostics::new(),
@@ -46,20 +46,10 @@ pub fn validate_url_and_password(source: &Value, path: &Path) -> Diagnostics {
 pub fn insert_password_into_url(url: &mut Option<String>, source: &Value) {
     if let Some(url) = url
         && let Some(password) = source.known(URL_PASSWORD_FIELD)
-        && let Some((scheme, _)) = url.split_once("://")
-        && let Some((user, host_and_path)) = split_url_user(url)
+        && let Some(with_password) = urls::with_password(url, password)
     {
-        let user = user.replace('@', "%40");
-        *url = format!("{scheme}://{user}:{}@{host_and_path}", utf8_percent_encode(password, NON_ALPHANUMERIC));
+        *url = with_password;
     }
-}
-
-/// Splits a URL into its user and what follows the `@`. `None` if it has no user.
-fn split_url_user(url: &str) -> Option<(&str, &str)> {
-    let (_, rest) = url.split_once("://")?;
-    let authority = rest.split(['/', '?', '#']).next()?;
-    let (user, _) = authority.rsplit_once('@')?;
-    Some((user, &rest[user.len() + 1..]))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use crate::core::membership::peers::cuts::Cuts;
 use crate::core::topology::DialResult;
 use crate::etcd::leader_timer::HEAR_FUNCTION;
 use crate::etcd::metrics::active_peers_by_member;
+use crate::etcd::urls;
 use crate::host::{Script, hosts_file};
 
 /// Adds the cuts to a survey of three or more voters. Without a cut, that takes one script on each server.
@@ -58,7 +59,8 @@ async fn silent_peers(etcd_client: &EtcdClient<'_>, survey: &Survey, server: &st
     let mut peers: Vec<String> = voters
         .filter_map(|member| {
             let name = survey.servers_by_member_id.get(&member.id).filter(|name| *name != server)?;
-            let (_, host_and_port) = member.peer_urls.first()?.split_once("://")?;
+            let (host, port) = urls::host_and_port(member.peer_urls.first()?)?;
+            let host_and_port = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
             let is_plain = host_and_port.chars().all(|c| c.is_ascii_alphanumeric() || ".-:[]".contains(c));
             is_plain.then(|| format!("{name}/{host_and_port}"))
         })

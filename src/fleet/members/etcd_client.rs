@@ -23,6 +23,7 @@ use crate::etcd::api::{
 };
 use crate::etcd::certificates::Ca;
 use crate::etcd::metrics::Metrics;
+use crate::etcd::urls::dns_name;
 use crate::fleet::servers::clock_skew::SevereClockSkew;
 use crate::fleet::servers::cluster_shared_state::{ConnectionsByMember, MemberConnections};
 use crate::fleet::servers::connections::{ConnectionError, Connections};
@@ -454,18 +455,12 @@ pub fn match_members_by_peer_url(urls: &BTreeMap<String, String>, members: &[Mem
         let exact = member.peer_urls.iter().find_map(|url| urls.get(url));
         // A member whose port changes has its previous one in the list for a while. Its host name still identifies it.
         let by_name = || {
-            let mut hosts = member.peer_urls.iter().filter_map(|url| dns_name_of_url(url));
+            let mut hosts = member.peer_urls.iter().filter_map(|url| dns_name(url));
             hosts.find_map(|host| {
-                urls.iter().find(|(url, _)| dns_name_of_url(url) == Some(host)).map(|(_, server)| server)
+                urls.iter().find(|(url, _)| dns_name(url).as_ref() == Some(&host)).map(|(_, server)| server)
             })
         };
         Some((member.id, exact.or_else(by_name)?.clone()))
     });
     names.collect()
-}
-
-/// The host of a URL, unless that is an IP address.
-fn dns_name_of_url(url: &str) -> Option<&str> {
-    let host = url.split_once("://")?.1.rsplit_once(':')?.0;
-    (host.parse::<IpAddr>().is_err() && !host.starts_with('[')).then_some(host)
 }

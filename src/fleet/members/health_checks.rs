@@ -27,6 +27,7 @@ use crate::core::membership::peers::cuts::Rescue;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::IpOrDnsName;
 use crate::etcd::api::{Member, MemberApi, Status};
+use crate::etcd::urls;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -278,6 +279,7 @@ impl ClusterHealthChecks<'_> {
                 .then(|| MemberWarning::VoterNeverStarted { cluster_name, member_id }.into());
         }
         let is_unknown_member = |member: &&Member| {
+            let host = member.peer_urls.first().and_then(|url| urls::dns_name(url));
             // k3s appends characters of its own to the name of a member.
             let names = [
                 Some(member.name.as_str()),
@@ -287,11 +289,7 @@ impl ClusterHealthChecks<'_> {
                     .map(|(name, _)| name)
                     .filter(|_| matches!(self.distribution, Distribution::K3s)),
                 // A learner has no name before its first start.
-                member
-                    .peer_urls
-                    .first()
-                    .filter(|_| !member.has_started())
-                    .and_then(|url| url.split_once("://")?.1.split('.').next()),
+                host.as_deref().filter(|_| !member.has_started()).and_then(|host| host.split('.').next()),
             ];
             (member.has_started() || member.is_learner)
                 && !known_servers.contains_key(&member.id)

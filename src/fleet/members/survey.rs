@@ -17,6 +17,7 @@ use crate::core::topology::Topology;
 use crate::etcd::api::{Member, MemberApi, Status};
 use crate::etcd::lock::VoterServers;
 use crate::etcd::metrics::active_peers_by_member;
+use crate::etcd::urls;
 use crate::etcd::version::Version;
 
 /// How long a member or its server may take to respond.
@@ -84,10 +85,9 @@ impl Survey {
 }
 
 /// The server name in a member's peer URL, if the URL's host is a stable name in the cluster's domain.
-pub(super) fn server_name_from_peer_url<'m>(member: &'m Member, domain: &str) -> Option<&'m str> {
-    let suffix = format!(".{domain}:");
-    let prefix = member.peer_urls.iter().find_map(|url| Some(url.split_once(&suffix)?.0));
-    prefix.map(|url| url.split_once("://").map_or(url, |(_, name)| name))
+pub(super) fn server_name_from_peer_url(member: &Member, domain: &str) -> Option<String> {
+    let suffix = format!(".{domain}");
+    member.peer_urls.iter().find_map(|url| Some(urls::dns_name(url)?.strip_suffix(&suffix)?.to_owned()))
 }
 
 fn member_list_entries(
@@ -106,7 +106,7 @@ fn member_list_entries(
             server_is_in_terraform_state: name.is_some(),
             // This includes a server that the state does not know: it was added by an apply that failed for this
             // member.
-            server: name.or_else(|| by_url.map(str::to_owned)),
+            server: name.or(by_url),
             has_peer_url_without_stable_name: by_url.is_none() && etcd_client.members_dial_peers_by_name(),
             is_voter: !member.is_learner,
             has_started: member.has_started(),
@@ -274,7 +274,7 @@ mod tests {
             is_learner: false,
         };
         let own = index("https://b1.main.etcd.internal:2380");
-        assert_eq!(server_name_from_peer_url(&own, "main.etcd.internal"), Some("b1"));
+        assert_eq!(server_name_from_peer_url(&own, "main.etcd.internal").as_deref(), Some("b1"));
         assert_eq!(server_name_from_peer_url(&own, "other.etcd.internal"), None);
         assert_eq!(server_name_from_peer_url(&index("https://10.0.0.1:2380"), "main.etcd.internal"), None);
     }

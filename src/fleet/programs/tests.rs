@@ -1,6 +1,6 @@
 use super::Program;
 use super::file_kind::FileKind;
-use super::trial::{FileWithoutVersion, Trial, shown_url};
+use super::trial::{FileWithoutVersion, Trial};
 use super::upload::check_planned_upload;
 use crate::plugin::diagnostics::Severity;
 
@@ -87,9 +87,4 @@ fn a_plan_refuses_only_an_archive() {
     for path in [&*file, dir.path()] {
         assert_eq!(check(path), Some((Severity::Error, Some("upload-is-archive"))));
     }
-}
-
-#[test]
-fn a_message_has_no_secret_of_a_url() {
-    assert_eq!(shown_url("https://me:p@ss@mirror.test/k3s?token=x"), "https://mirror.test/k3s");
 }

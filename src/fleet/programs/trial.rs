@@ -125,15 +125,6 @@ pub(crate) struct UnusableProgram {
     pub(super) trial: Trial,
 }
 
-/// A URL for a message, without a user, a password and a query.
-pub(crate) fn shown_url(url: &str) -> String {
-    let url = url.split('?').next().unwrap_or_default();
-    let Some((scheme, rest)) = url.split_once("://") else {
-        return url.to_owned();
-    };
-    format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default())
-}
-
 #[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {

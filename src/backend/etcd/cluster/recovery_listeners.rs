@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::core::membership::recovery::listeners::FirstServerAddresses;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
+use crate::etcd::urls;
 use crate::fleet::servers::machine_identity::{IDENTIFY_MACHINE_SCRIPT, parse_machine_identity};
 use crate::host::{Host, RunError, Script, ShellFragment};
 
@@ -29,7 +30,7 @@ pub(super) async fn add_steps_to_move_listeners(
     let query = query.include(REPORT_LISTENERS_SCRIPT).set("member_name", "").line(IDENTIFY_MACHINE_SCRIPT);
     let output = host.run_checked(&query).await?;
     let server = FirstServerAddresses {
-        listeners: output.values("urls").flat_map(|urls| urls.split(',')).filter_map(address_in_url).collect(),
+        listeners: output.values("urls").flat_map(|urls| urls.split(',')).filter_map(urls::ip_address).collect(),
         interfaces: parse_machine_identity(&output, |_| None).interface_addresses.into_iter().collect(),
         stored,
         configured,
@@ -40,10 +41,6 @@ pub(super) async fn add_steps_to_move_listeners(
     });
     let edits = Vec::from_iter(edits).join(";");
     Ok(if edits.is_empty() { script } else { script.set("edits", edits).line(include_str!("move_listeners.sh")) })
-}
-
-fn address_in_url(url: &str) -> Option<IpAddr> {
-    Some(url.trim().split_once("://")?.1.parse::<SocketAddr>().ok()?.ip())
 }
 
 fn url_host(address: IpAddr) -> String {

@@ -14,9 +14,10 @@ use crate::etcd::release::{
     Arch, Archive, FETCH_ETCD_FUNCTION, ReleaseError, Sha256Sum, built_in_checksum, fetch_etcd_shell_arguments,
     official_url,
 };
+use crate::etcd::urls::shown_url;
 use crate::etcd::version::Version;
 use crate::fleet::programs::Program;
-use crate::fleet::programs::trial::{TRIAL_FUNCTIONS, Trial, UnusableProgram, shown_url};
+use crate::fleet::programs::trial::{TRIAL_FUNCTIONS, Trial, UnusableProgram};
 use crate::fleet::shell_fragments::BINARY_OWNERSHIP_FUNCTIONS;
 use crate::host::platform;
 use crate::host::shell_quoting::quote;

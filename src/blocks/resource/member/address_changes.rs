@@ -9,6 +9,7 @@ use crate::config::field::Field;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::topology::Topology;
+use crate::etcd::urls;
 use crate::plugin::value::Value;
 
 /// Compares the planned topology with the prior state, and returns which peers have moved, whether the member itself
@@ -59,20 +60,14 @@ pub(super) fn detect_address_changes(member: &MemberModel, topology: &Topology, 
 }
 
 /// The host and port of each member in an `initial-cluster`, by name.
-fn parse_peers(initial_cluster: &str) -> BTreeMap<&str, (&str, u16)> {
+fn parse_peers(initial_cluster: &str) -> BTreeMap<&str, (String, u16)> {
     initial_cluster
         .split(',')
         .filter_map(|entry| {
             let (name, url) = entry.split_once('=')?;
-            Some((name, host_and_port(url)?))
+            Some((name, urls::host_and_port(url)?))
         })
         .collect()
-}
-
-/// Splits a peer URL of `initial-cluster` into its host and port.
-fn host_and_port(url: &str) -> Option<(&str, u16)> {
-    let (host, port) = url.split_once("://")?.1.rsplit_once(':')?;
-    Some((host, port.parse().ok()?))
 }
 
 #[cfg(test)]
