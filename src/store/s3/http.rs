@@ -1,23 +1,23 @@
 //! HTTP for `object_store`, with bounds on the size and the time of each response.
 
 use std::error::Error;
-use std::ops::Range;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::TryStreamExt as _;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
-use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::PART_BYTES;
-use super::range_request_fallback::{self, FullResponseRangeReader};
 
 /// The slowest tolerated transfer rate. A request's time limit grows by one second for this many bytes.
-const MIN_TRANSFER_BYTES_PER_SECOND: usize = 20_000;
+const MIN_TRANSFER_BYTES_PER_SECOND: u64 = 20_000;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time limit for completing a multipart upload, which may take Amazon minutes (CompleteMultipartUpload in its API
 /// reference).
@@ -41,8 +41,6 @@ struct BoundedHttpClient {
     /// Whether this client fetches credentials from the instance metadata service, and not objects from the store.
     is_for_instance_metadata: bool,
     stop: CancellationToken,
-    /// The partly read response of a store that sends the whole object for each range request.
-    partly_read_whole_object_response: Mutex<Option<FullResponseRangeReader>>,
     /// What is wrong with the text of the configured CA certificates, if anything.
     ca_certificate_error: Option<crate::input::KeyTextError>,
 }
@@ -75,7 +73,6 @@ impl HttpConnector for BoundedHttpConnector {
             client,
             is_for_instance_metadata,
             stop,
-            partly_read_whole_object_response: Mutex::default(),
             ca_certificate_error: self
                 .ca_certificates
                 .as_deref()
@@ -92,8 +89,6 @@ enum RequestError {
     TimedOut(#[from] tokio::time::error::Elapsed),
     #[error("the store's response is too long")]
     ResponseTooLong,
-    #[error("the store's response is truncated")]
-    ResponseTruncated,
     #[error("the store answers RequestTimeout")]
     UploadStalled,
     #[error("stopped on request")]
@@ -101,30 +96,21 @@ enum RequestError {
 }
 
 impl BoundedHttpClient {
-    /// Reads one range from a response with status 200, and returns it as a 206 response. The bytes before the range
-    /// are skipped, so the timeout applies to each chunk.
-    async fn read_range_from_full_response(
-        &self,
-        mut reader: FullResponseRangeReader,
-        range: &Range<u64>,
-    ) -> Result<HttpResponse, RequestError> {
+    /// Passes an object's bytes on as they arrive. After a pause, or below the slowest rate, it ends with an error, and
+    /// `object_store` asks for the rest.
+    fn stream_body(response: reqwest::Response) -> HttpResponseBody {
         let started = tokio::time::Instant::now();
-        let mut body = Vec::new();
-        let time_limit = RESPONSE_TIMEOUT + Duration::from_secs(range.end / MIN_TRANSFER_BYTES_PER_SECOND as u64);
-        while let Some(chunk) =
-            timeout(RESPONSE_TIMEOUT.min(time_limit.saturating_sub(started.elapsed())), reader.next_chunk(range))
-                .await??
-        {
-            body.extend_from_slice(&chunk);
-        }
-        if body.len() as u64 != range.end - range.start {
-            return Err(RequestError::ResponseTruncated);
-        }
-        let mut response = HttpResponse::new(body.into());
-        *response.status_mut() = http::StatusCode::PARTIAL_CONTENT;
-        *response.headers_mut() = reader.partial_content_headers(range);
-        *self.partly_read_whole_object_response.lock() = Some(reader);
-        Ok(response)
+        let chunks = futures::stream::try_unfold((response, 0), move |(mut response, received_bytes)| async move {
+            let time_left = (RESPONSE_TIMEOUT + transfer_time_limit(received_bytes)).saturating_sub(started.elapsed());
+            let chunk = timeout(time_left.min(RESPONSE_TIMEOUT), response.chunk()).await??;
+            Ok(chunk.map(|chunk| {
+                let received_bytes = received_bytes + chunk.len() as u64;
+                (Frame::data(chunk), (response, received_bytes))
+            }))
+        });
+        let to_http_error =
+            |error: RequestError| HttpError::new_boxed(HttpErrorKind::Interrupted, error.to_string().into());
+        HttpResponseBody::new(StreamBody::new(chunks.map_err(to_http_error)))
     }
 
     /// Returns advice on `s3.ca_certificate` if the store's certificate was rejected, and otherwise an empty string.
@@ -160,27 +146,18 @@ impl BoundedHttpClient {
         let time_limit = if completes_upload { COMPLETE_MULTIPART_TIMEOUT } else { RESPONSE_TIMEOUT };
         let started = tokio::time::Instant::now();
         let sent_bytes = body.content_length();
-        let time_left = |bytes: usize| {
-            (time_limit + Duration::from_secs((bytes / MIN_TRANSFER_BYTES_PER_SECOND) as u64))
-                .saturating_sub(started.elapsed())
-        };
+        let time_left =
+            |bytes: usize| (time_limit + transfer_time_limit(bytes as u64)).saturating_sub(started.elapsed());
+        let is_download = head.method == http::Method::GET && !is_listing && !self.is_for_instance_metadata;
 
-        let url = head.uri.to_string();
-        let range = range_request_fallback::requested_range(&head.headers).filter(|range| !range.is_empty());
-        let reader = self.partly_read_whole_object_response.lock().take();
-        if let (Some(reader), Some(range)) = (reader, &range)
-            && reader.unread_part_begins_at_range(&url, range)
-        {
-            return self.read_range_from_full_response(reader, range).await;
-        }
-
-        let request = self.client.request(head.method, url);
+        let request = self.client.request(head.method, head.uri.to_string());
         let request = request.headers(head.headers).body(reqwest::Body::wrap(body));
         let mut store_response = timeout(time_left(sent_bytes), request.send()).await??;
-        if let Some(range) = range.filter(|_| store_response.status() == http::StatusCode::OK) {
-            return self
-                .read_range_from_full_response(FullResponseRangeReader::new(store_response, &range), &range)
-                .await;
+        let mut response = HttpResponse::new(Vec::new().into());
+        *response.status_mut() = store_response.status();
+        *response.headers_mut() = std::mem::take(store_response.headers_mut());
+        if is_download && store_response.status().is_success() {
+            return Ok(response.map(|_| Self::stream_body(store_response)));
         }
 
         let mut body = read_body(&mut store_response, |received_bytes| time_left(sent_bytes + received_bytes)).await?;
@@ -192,11 +169,13 @@ impl BoundedHttpClient {
         } else if is_listing {
             body = listing_without_invalid_object_keys(&String::from_utf8_lossy(&body)).into();
         }
-        let mut response = HttpResponse::new(body.into());
-        *response.status_mut() = store_response.status();
-        *response.headers_mut() = std::mem::take(store_response.headers_mut());
-        Ok(response)
+        Ok(response.map(|_| body.into()))
     }
+}
+
+/// How long so many bytes take at the slowest tolerated rate.
+pub(super) fn transfer_time_limit(bytes: u64) -> Duration {
+    Duration::from_secs(bytes / MIN_TRANSFER_BYTES_PER_SECOND)
 }
 
 /// Reads a body of up to [`PART_BYTES`]. `time_left` gives the time limit after so many bytes.
@@ -228,7 +207,7 @@ impl HttpService for BoundedHttpClient {
             RequestError::Connection(error) if error.is_connect() => HttpErrorKind::Connect,
             // The store has not accepted the request, so it is safe to repeat.
             RequestError::UploadStalled => HttpErrorKind::Request,
-            RequestError::Connection(_) | RequestError::ResponseTruncated => HttpErrorKind::Interrupted,
+            RequestError::Connection(_) => HttpErrorKind::Interrupted,
             RequestError::TimedOut(_) => HttpErrorKind::Timeout,
             RequestError::ResponseTooLong | RequestError::Cancelled => HttpErrorKind::Decode,
         };

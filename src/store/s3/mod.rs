@@ -3,7 +3,6 @@
 
 mod http;
 mod location;
-mod range_request_fallback;
 
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ use crate::host::transfer_log::TransferLog;
 use crate::host::{Secret, server_text_sanitizing};
 pub use location::Location;
 
-/// The number of bytes that one request uploads or downloads. S3 accepts up to 10,000 parts of at least 5 MiB.
+/// The number of bytes that one request uploads. S3 accepts up to 10,000 parts of at least 5 MiB.
 const PART_BYTES: u64 = 8 << 20;
 /// The maximum number of objects in a listing. A longer listing is an error.
 const MAX_LISTED_OBJECTS: usize = 200_000;
@@ -29,6 +28,7 @@ const MAX_LISTED_OBJECTS: usize = 200_000;
 const MAX_LISTED_PATH_BYTES: usize = 200;
 /// The time limit of a listing, since a store could send empty pages without end.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 const WRITE_ID_METADATA_KEY: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("written"));
 
 /// The endpoint and credentials of an S3 store. Amazon's environment variables supply the settings that are missing.
@@ -57,6 +57,8 @@ pub enum S3Error {
     /// The store accepted an upload, but then did not report the object with the expected size and write ID.
     #[error("the store accepted the object, but did not store all of it. Check the store, and try again")]
     UploadNotFullyStored,
+    #[error("the store sends more or less than the size that it gave for the object. Check the store, and try again")]
+    DownloadHasOtherSize,
     /// The listing has too many objects, or takes too long.
     #[error(
         "the store lists more than {MAX_LISTED_OBJECTS} objects under that prefix, or the listing takes too long. Name a prefix with fewer objects"
@@ -84,6 +86,9 @@ pub struct ObjectMetadata {
 /// A handle to an S3 object or key prefix, with a client for its bucket.
 pub struct ObjectHandle {
     client: AmazonS3,
+    /// A download is one long request, so it gets a client with more patience.
+    builder: AmazonS3Builder,
+    stop: CancellationToken,
     location: Location,
 }
 
@@ -117,17 +122,16 @@ impl Settings {
         let environment = std::env::vars_os();
         let environment = environment.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let connector = http::BoundedHttpConnector { ca_certificates: self.ca_certificate.clone(), stop: stop.clone() };
-        let retry = RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(600), ..RetryConfig::default() };
-        let client = validate_settings(self.client_builder(environment))?
+        let retry = RetryConfig { max_retries: 3, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+        let builder = validate_settings(self.client_builder(environment))?
             .with_bucket_name(&location.bucket)
             .with_allow_http(false)
             // The store compares each part with its signed checksum.
             .with_unsigned_payload(false)
             .with_disable_bulk_delete(true)
             .with_retry(retry)
-            .with_http_connector(connector)
-            .build()?;
-        Ok(ObjectHandle { client, location })
+            .with_http_connector(connector);
+        Ok(ObjectHandle { client: builder.clone().build()?, builder, stop: stop.clone(), location })
     }
 }
 
@@ -195,18 +199,31 @@ impl ObjectHandle {
         }
     }
 
-    /// Downloads the object's `size` bytes into a file, part by part. After a lost connection only one part is
-    /// repeated.
+    /// Downloads the object's `size` bytes into a file. After a lost connection, `object_store` asks for the rest.
     ///
     /// # Errors
     ///
-    /// If a part can't be downloaded.
+    /// If the download fails too often, or the object has another size.
     pub async fn download(&self, size: u64, mut output: File) -> Result<(), S3Error> {
+        let retry_timeout = RETRY_TIMEOUT + http::transfer_time_limit(size);
+        let client =
+            self.builder.clone().with_retry(RetryConfig { retry_timeout, ..RetryConfig::default() }).build()?;
         let mut log = TransferLog::new(format!("downloading {}", self.location.key), size);
-        for part in 0..size.div_ceil(PART_BYTES) {
-            log.report_if_due(part * PART_BYTES);
-            let range = part * PART_BYTES..size.min((part + 1) * PART_BYTES);
-            output.write_all(&self.client.get_range(&self.location.key, range).await?).await?;
+        let mut chunks = client.get(&self.location.key).await?.into_stream().take_until(self.stop.cancelled()).boxed();
+        let mut received_bytes = 0;
+        while let Some(chunk) = chunks.try_next().await? {
+            received_bytes += chunk.len() as u64;
+            if received_bytes > size {
+                break;
+            }
+            output.write_all(&chunk).await?;
+            log.report_if_due(received_bytes);
+        }
+        if self.stop.is_cancelled() {
+            return Err(S3Error::RequestFailed("stopped on request".to_owned()));
+        }
+        if received_bytes != size {
+            return Err(S3Error::DownloadHasOtherSize);
         }
         Ok(output.flush().await?)
     }

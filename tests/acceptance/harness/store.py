@@ -86,9 +86,10 @@ class Store(Handler):
             # Amazon stores such a key. The server behind can't.
             odd = b"<Contents><Key>etcd//odd</Key><Size>1</Size><LastModified>2020-01-01T00:00:00Z</LastModified></Contents>"
             return self.answer(answer.status, body.replace(b"<Contents>", odd + b"<Contents>", 1))
-        if answer.status == 206 and now == "flips":
+        downloads = self.command == "GET" and "?" not in self.path and answer.status in (200, 206)
+        if downloads and now == "flips":
             body = flipped(body)
-        if answer.status == 206 and now == "cuts-once":
+        if downloads and now == "cuts-once":
             fault.write_text("")
             body = body[:100]
         self.answer(200 if now == "ranges-with-200" and answer.status == 206 else answer.status, body, answer.getheaders())
