@@ -31,6 +31,7 @@ use tonic::transport::Endpoint;
 pub use errors::ApiError;
 pub use http_pages::HttpPageClient;
 pub use leases::CreateKeyOutcome;
+pub use response_limits::MAX_AUTH_RESPONSE_BYTES;
 pub use running_client_port::RunningClientPortLookup;
 pub use snapshots::SnapshotStream;
 pub use transport::{ApiTarget, ClientTlsCredentials};

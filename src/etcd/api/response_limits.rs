@@ -14,7 +14,7 @@ use super::auth_revision_retry::retry_on_old_auth_revision;
 /// The size limit of an ordinary API response. A list of nine members is about 2 kB.
 pub(super) const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// The size limit of a response of the Auth service. A role with 1,000 permissions has 60 kB.
-const MAX_AUTH_RESPONSE_BYTES: usize = 256 << 10;
+pub const MAX_AUTH_RESPONSE_BYTES: usize = 256 << 10;
 /// The size limit of an HTTP page, compressed or not. `/metrics` has about 100 kB, and 500 kB with extensive metrics.
 pub(super) const MAX_HTTP_PAGE_BYTES: usize = 2 << 20;
 const AUTH_SERVICE_PATH: &str = "/etcdserverpb.Auth/";

@@ -162,7 +162,11 @@ impl Resource for RoleResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        plan_id_and_replacement(&self.connections, ENTITY_KIND, request)
+        let [prior, planned] = [&request.prior, &request.config].map(|block| block.get(ROLE.permissions()));
+        let refusal = permissions::refuse_unreadable_size(prior, planned);
+        let mut response = plan_id_and_replacement(&self.connections, ENTITY_KIND, request);
+        response.diagnostics.extend(refusal);
+        response
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {

@@ -4,6 +4,7 @@ use crate::config::declare::object;
 use crate::config::field::Field;
 use crate::config::schema::access::{PERMISSION, ROLE};
 use crate::core::access::{AccessLevel, KeyRange, Permissions, RangeError};
+use crate::etcd::api::MAX_AUTH_RESPONSE_BYTES;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use crate::plugin::verbatim_user_data::as_safe_text;
@@ -35,6 +36,41 @@ pub(super) fn parse(permissions: &Value, diagnostics: &mut Diagnostics) -> Permi
         }
     }
     access_by_range
+}
+
+/// Refuses permissions that etcd would store, but whose answer is too large to read. An update grants before it revokes,
+/// and may end in between.
+pub(super) fn refuse_unreadable_size(prior: &Value, planned: &Value) -> Option<Diagnostic> {
+    let [mut all, planned] = [prior, planned].map(|permissions| parse(permissions, &mut Diagnostics::new()));
+    let planned_bytes = answer_bytes(&planned);
+    let grants_range = planned.keys().any(|range| !all.contains_key(range));
+    all.extend(planned);
+    let limit = MAX_AUTH_RESPONSE_BYTES;
+    let detail = if planned_bytes > limit {
+        format!(
+            "etcd would send {planned_bytes} bytes for this role, and the limit is {limit}. Use prefixes in place of single keys, or give the \
+             users several roles."
+        )
+    } else if grants_range && answer_bytes(&all) > limit {
+        format!(
+            "The old and the new permissions together are over the limit of {limit} bytes. Remove permissions in one apply, and add the new \
+             ones in the next."
+        )
+    } else {
+        return None;
+    };
+    Some(Diagnostic::error("The role has too many permissions", detail).at(ROLE.permissions()))
+}
+
+/// The size of etcd's answer with these permissions, if its header has the largest numbers.
+fn answer_bytes(permissions: &Permissions) -> usize {
+    const FRAME_AND_HEADER_BYTES: usize = 51;
+    let field = |length: usize| if length == 0 { 0 } else { 1 + prost::length_delimiter_len(length) + length };
+    let sizes = permissions.iter().map(|(range, access)| {
+        let access_bytes = if *access == AccessLevel::Read { 0 } else { 2 };
+        field(access_bytes + field(range.key().len()) + field(range.end().len()))
+    });
+    FRAME_AND_HEADER_BYTES + sizes.sum::<usize>()
 }
 
 fn parse_key_range(entry: &Value) -> Result<KeyRange, RangeError> {
@@ -98,6 +134,19 @@ mod tests {
         ]);
         one.set(name, text);
         one
+    }
+
+    #[test]
+    fn a_role_that_could_not_be_read_is_refused() {
+        // Each permission takes 1008 bytes, so 260 fit.
+        let keys = |numbers: std::ops::Range<usize>| {
+            Value::List(numbers.map(|number| permission("write", "key", &format!("{number:01000}"))).collect())
+        };
+        let refusal = |prior, planned| refuse_unreadable_size(&keys(prior), &keys(planned)).map(|error| error.detail);
+        assert_eq!(refusal(0..0, 0..260), None);
+        assert!(refusal(0..0, 0..261).unwrap().contains("several roles"));
+        assert!(refusal(0..200, 200..400).unwrap().contains("in the next"));
+        assert_eq!(refusal(0..300, 0..200), None);
     }
 
     #[test]
