@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 
 use super::bootstrap_phase::PHASE_NEEDS_NEW_PERMITS;
 use super::server::{may_be_another_machine, ssh_link_settings_change};
-use crate::config::schema::checks;
 use crate::config::schema::cluster::CLUSTER;
 pub use crate::config::schema::cluster::PreflightModel;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::preflight::{CHECKS, DISK, PEER_PORTS, ROUND_TRIPS};
-use crate::plugin::diagnostics::Diagnostic;
+use crate::core::membership::preflight::{CHECKS, PEER_PORTS, ROUND_TRIPS};
 use crate::plugin::value::{Value, from_value};
 
 impl PreflightModel {

@@ -10,7 +10,6 @@ use crate::config::declare::attributes;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
-use crate::store;
 use crate::store::store_selection::Stores;
 
 attributes! {

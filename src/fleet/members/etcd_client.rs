@@ -5,7 +5,6 @@ mod certificate;
 pub use certificate::BorrowedClientCertificate;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

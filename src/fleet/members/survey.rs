@@ -106,7 +106,7 @@ fn member_list_entries(
             server_is_in_terraform_state: name.is_some(),
             // This includes a server that the state does not know: it was added by an apply that failed for this
             // member.
-            server: name.or(by_url),
+            server: name.or_else(|| by_url.clone()),
             has_peer_url_without_stable_name: by_url.is_none() && etcd_client.members_dial_peers_by_name(),
             is_voter: !member.is_learner,
             has_started: member.has_started(),

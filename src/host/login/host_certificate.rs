@@ -1,10 +1,10 @@
 //! Parses and verifies OpenSSH host certificates (`ssh-keygen(1)`, "CERTIFICATES").
 
 use aws_lc_rs::signature::{self as checks, RsaPublicKeyComponents, UnparsedPublicKey};
+use ssh_encoding::{Decode as _, Decoder};
 use ssh_key::public::KeyData;
 use ssh_key::{Algorithm, Certificate, EcdsaCurve, HashAlg, PublicKey};
 
-use super::identity::read_ssh_string;
 use super::known_hosts::HostKey;
 use crate::host::server_text_sanitizing::to_single_line;
 
@@ -68,7 +68,7 @@ impl HostCertificate {
     fn verify_signature(&self) -> Option<()> {
         let signature = self.certificate.signature();
         let message = &self.signed_bytes;
-        let mut bytes = signature.as_bytes();
+        let bytes = signature.as_bytes();
         match (self.certificate.signature_key(), signature.algorithm()) {
             (KeyData::Ed25519(key), Algorithm::Ed25519) => {
                 UnparsedPublicKey::new(&checks::ED25519, key.0).verify(message, bytes).ok()
@@ -80,8 +80,9 @@ impl HostCertificate {
                     EcdsaCurve::NistP521 => (&checks::ECDSA_P521_SHA512_FIXED, 66),
                 };
                 let mut padded_signature = Vec::new();
-                for number in [read_ssh_string(&mut bytes)?, read_ssh_string(&mut bytes)?] {
-                    let number = strip_leading_zero(number);
+                let mut numbers = Decoder::from_bytes(bytes).ok()?;
+                for number in [Vec::<u8>::decode(&mut numbers).ok()?, Vec::<u8>::decode(&mut numbers).ok()?] {
+                    let number = strip_leading_zero(&number);
                     padded_signature.extend(std::iter::repeat_n(0, scalar_len.checked_sub(number.len())?));
                     padded_signature.extend(number);
                 }

@@ -1,6 +1,6 @@
 //! Has the first member of a recovery or a rollback listen at its server's configured private address.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use crate::core::membership::recovery::listeners::FirstServerAddresses;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;

@@ -41,7 +41,6 @@ use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::model::cluster as model;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::mocked_ports::cluster_without_mocked_ports;
-use crate::config::model::preflight;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::timeouts;
@@ -114,7 +113,7 @@ impl Resource for ClusterResource {
     }
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
-        let mut refusals = self.connections.check_ssh_settings_of_cluster(&request.config);
+        let refusals = self.connections.check_ssh_settings_of_cluster(&request.config);
         let mut response = self.make_plan(request).await;
         response.diagnostics.append(refusals);
         response
