@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// The warnings that are given once for a cluster, or with the same text for all of its servers.
 const CLUSTER_WIDE_WARNINGS: &[&str] = &[
+    "adoption-first-steps",
     "certificates-expired",
     "database-nearly-full",
     "members-still-run",

@@ -60,6 +60,7 @@ pub(crate) enum RefusalCode {
     SnapshotFillsDatabase,
     #[strum(serialize = "snapshot-timeout")]
     SnapshotTimeout,
+    StateUnreadable,
 }
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]

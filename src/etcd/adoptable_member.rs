@@ -430,7 +430,7 @@ mod tests {
         let endpoint = ListenUrl::parse("https://[2001:db8::1]:2380/").unwrap();
         assert_eq!((endpoint.is_https, endpoint.port), (true, 2380));
         assert_eq!(endpoint.ip_address(), Some("2001:db8::1".parse().unwrap()));
-        assert!(ListenUrl::parse("http://a").is_none() && ListenUrl::parse("a:1").is_none());
+        assert!(ListenUrl::parse("unix://a:1").is_none() && ListenUrl::parse("a:1").is_none());
         assert!(ListenUrl::parse("http://0.0.0.0:1").unwrap().is_reachable_from_own_machine(&[]));
     }
 }

@@ -93,7 +93,7 @@ fn invalid_files_are_told_apart() {
     assert!(matches!(read_snapshot_from_bytes(&complete[..12_288 + 32]), Err(SnapshotError::ChecksumMismatch { .. })));
     let missing = read_and_verify(Path::new("/nowhere/at/all")).unwrap_err();
     assert!(matches!(missing, SnapshotError::Unreadable { .. }), "{missing}");
-    assert!(matches!(read_and_verify(Path::new("/")), Err(SnapshotError::NotASnapshot { .. })));
+    assert!(matches!(read_and_verify(Path::new("/")), Err(SnapshotError::Unreadable { .. })));
 }
 
 proptest! {

@@ -143,3 +143,16 @@ fn not_cleaned_up_warning(cluster: &K3sClusterModel, server: &str, reason: &str)
     let cleanup_command = service_units::manual_cleanup_command(&cluster.name);
     Warning::ServerNotCleanedUp { server, cleanup_command, reason }.into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_state_is_not_taken_for_none() {
+        assert!(matches!(decode_prior_state(&Value::Null), Ok(None)));
+        let damaged = Value::object([("name", "main".into()), ("servers", Value::object([]))]);
+        let codes = Vec::from_iter(decode_prior_state(&damaged).err().unwrap().into_iter().map(|error| error.code));
+        assert_eq!(codes, [Some("state-unreadable")]);
+    }
+}
