@@ -17,6 +17,7 @@ pub mod listener;
 pub(crate) mod log;
 pub mod path;
 pub(crate) mod plan;
+pub mod private_state_format;
 pub mod process_entry;
 pub mod proto;
 pub mod protobuf_encoding;

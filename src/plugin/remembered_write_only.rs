@@ -11,26 +11,18 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
 use sha2::{Digest as _, Sha256};
 
 use super::codec::{decode_stored_state_leniently, object_type_of_attributes};
 use super::path::{Path, Step};
 use super::plan;
+pub(crate) use super::private_state_format::{SavedWriteOnlyValues, encode as encode_private_state};
 use super::schema::{Attribute, AttributeKind, CompanionAttributeNames, Schema, Type};
 use super::value::{Value, from_value};
 
-/// The prefix of a private state that has remembered values. The values fill the first line, and the block's own
-/// private state follows.
-const SAVED_VALUES_LINE_PREFIX: &[u8] = b"remembered=";
-
 const SHORT_DIGEST_DIGITS: usize = 8;
 const LONG_DIGEST_DIGITS: usize = 32;
-
-/// The values of remembered attributes by name, as private state has them.
-pub(crate) type SavedWriteOnlyValues = BTreeMap<String, Json>;
 
 /// A state with its remembered values restored, as the block sees it.
 pub(crate) struct StateWithSavedValues {
@@ -90,7 +82,7 @@ pub(crate) fn restore_values_from_private_state(
     mut state: Value,
     private: &[u8],
 ) -> StateWithSavedValues {
-    let (saved_values, block_private_state) = decode_private_state(private);
+    let (saved_values, block_private_state) = super::private_state_format::decode(private);
     let mut attribute_with_lost_value = None;
     if !state.is_null() {
         for (attribute, companions) in attributes_kept_in_private_state(schema) {
@@ -324,30 +316,6 @@ fn update_revisions_of_non_null_values(schema: &Schema, state: &mut Value) {
             }
         }
     }
-}
-
-/// Encodes the remembered values and the block's own private state into one private state.
-#[must_use]
-pub(crate) fn encode_private_state(saved_values: &SavedWriteOnlyValues, block_private_state: &[u8]) -> Vec<u8> {
-    if saved_values.is_empty() {
-        return block_private_state.to_vec();
-    }
-    let json = serde_json::to_vec(saved_values).unwrap_or_default();
-    [SAVED_VALUES_LINE_PREFIX, STANDARD.encode(json).as_bytes(), b"\n", block_private_state].concat()
-}
-
-fn decode_private_state(private: &[u8]) -> (SavedWriteOnlyValues, Vec<u8>) {
-    let after_prefix = private.strip_prefix(SAVED_VALUES_LINE_PREFIX);
-    let parts = after_prefix.and_then(|rest| {
-        let end = rest.iter().position(|byte| *byte == b'\n')?;
-        Some((&rest[..end], &rest[end + 1..]))
-    });
-    let Some((line, block_private_state)) = parts else {
-        return (SavedWriteOnlyValues::new(), private.to_vec());
-    };
-    let json = STANDARD.decode(line).ok();
-    let saved_values = json.and_then(|json| serde_json::from_slice(&json).ok());
-    (saved_values.unwrap_or_default(), block_private_state.to_vec())
 }
 
 /// Joins the revision texts of all remembered attributes of a state. `None` if it has no revision.

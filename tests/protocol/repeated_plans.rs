@@ -3,6 +3,7 @@
 use serde_json::{Value as Json, json};
 use terraform_provider_etcd::plugin::block::{Provider, Resource as _};
 use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
+use terraform_provider_etcd::plugin::private_state_format;
 use terraform_provider_etcd::plugin::proto::tfplugin6::{self as pb, plan_resource_change, upgrade_resource_state};
 use terraform_provider_etcd::plugin::value::Value;
 use terraform_provider_etcd::provider::provider;
@@ -62,7 +63,11 @@ async fn plan_each_with(
                 config: config.clone(),
                 prior_private: match *object {
                     NO_PRIOR_STATE => String::new().into(),
-                    _ => json!({ "version": 1, "object": object }).to_string().into(),
+                    _ => {
+                        let remembered = [("cluster".to_owned(), attributes["cluster"].clone())].into();
+                        let own = json!({ "version": 1, "object": object }).to_string();
+                        private_state_format::encode(&remembered, own.as_bytes()).into()
+                    }
                 },
                 ..Default::default()
             };

@@ -11,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use etcd_lab::{Lab, LabSpec, cache_dir};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
+use terraform_provider_etcd::plugin::private_state_format;
 
 use crate::harness::background_server::BackgroundServer;
 use crate::harness::configuration::{Configuration, hcl_string};
@@ -298,12 +299,12 @@ fn check_changed_binary_is_restored(name: &str, extent: TestExtent) -> Result<()
 /// Converts base64-encoded private state to the format of earlier providers. Returns `None` if it has no object ID. The
 /// text before the last line is the same in both formats.
 fn to_legacy_private_state(private: &str) -> Result<Option<String>> {
-    let private = String::from_utf8(STANDARD.decode(private)?)?;
-    let start = private.rfind('\n').map_or(0, |end| end + 1);
-    let (remembered, own) = private.split_at(start);
-    let own: serde_json::Value = serde_json::from_str(own).unwrap_or_default();
+    let (remembered, own) = private_state_format::decode(&STANDARD.decode(private)?);
+    let own: serde_json::Value = serde_json::from_slice(&own).unwrap_or_default();
     let object = own["object"].as_str();
-    Ok(object.map(|object| STANDARD.encode(format!("{remembered}object={object}"))))
+    Ok(object.map(|object| {
+        STANDARD.encode(private_state_format::encode(&remembered, format!("object={object}").as_bytes()))
+    }))
 }
 
 #[test]

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use etcd_lab::LabSpec;
 use serde_json::Value;
+use terraform_provider_etcd::plugin::private_state_format;
 
 use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::observe::{assert_one_cluster, leftovers};
@@ -54,10 +55,9 @@ fn rewrite_state_instances(
 /// Rewrites a resource instance as an earlier provider wrote it, which did not keep the cluster in private state.
 fn to_legacy_instance_state(instance: &mut Value) -> Result<()> {
     let private = STANDARD.decode(instance["private"].as_str().unwrap_or_default())?;
-    let private = String::from_utf8(private)?;
-    let rest = private.strip_prefix("remembered=").context("nothing is remembered")?;
-    let (kept, own) = rest.split_once('\n').context("no end")?;
-    let kept: Value = serde_json::from_slice(&STANDARD.decode(kept)?)?;
+    let (kept, own) = private_state_format::decode(&private);
+    let kept = serde_json::to_value(kept)?;
+    ensure!(kept["cluster"].is_object(), "nothing is remembered");
     ensure!(!kept.to_string().contains("PRIVATE KEY"), "a private key is kept in {}", instance["private"]);
     instance["private"] = STANDARD.encode(own).into();
     let attributes = instance["attributes"].as_object_mut().context("no attributes")?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{FileSystem, Lab, LabSpec};
 use serde_json::Value;
+use terraform_provider_etcd::plugin::private_state_format;
 
 use super::kept_keys;
 use crate::disasters::bucket::take_and_copy_snapshot;
@@ -348,8 +349,8 @@ fn recreate_key_record(lab: &Lab, release: &Path) -> Result<()> {
     let mut resources = state["resources"].as_array().into_iter().flatten();
     let key = resources.find(|resource| resource["type"] == "etcd_key").context("no key")?;
     let encoded = key["instances"][0]["private"].as_str().context("no private state")?;
-    let text = String::from_utf8(data_encoding::BASE64.decode(encoded.as_bytes())?)?;
-    let private: serde_json::Value = serde_json::from_str(text.lines().last().unwrap_or_default())?;
+    let (_, own) = private_state_format::decode(&data_encoding::BASE64.decode(encoded.as_bytes())?);
+    let private: serde_json::Value = serde_json::from_slice(&own)?;
     let id = private["object"].as_str().context("no object ID")?;
     run_etcdctl(lab, "a1", &format!("put terraform-provider-etcd/main/objects/key//app/motd {id}")).map(drop)
 }

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Value as Json, json};
 use terraform_provider_etcd::plugin::codec::{decode_json_strictly, object_type_of_attributes};
+use terraform_provider_etcd::plugin::private_state_format;
 use terraform_provider_etcd::plugin::schema::Type;
 use terraform_provider_etcd::plugin::value::{Value, to_value};
 
@@ -216,8 +217,8 @@ pub(super) async fn state_after_create(block: &Block, config: &Value) -> Option<
         return None;
     }
     let plan = calls::plan(block, &Prior::default(), config).await.ok()?;
-    // The first line has the write-only `cluster`. The rest belongs to the plan of a create.
-    let remembered = plan.private.split_inclusive(|byte| *byte == b'\n').find(|line| line.starts_with(b"remembered="));
+    // Only the write-only `cluster` stays. The rest belongs to the plan of a create.
+    let (remembered, _) = private_state_format::decode(&plan.private);
     let results = match block.name {
         "etcd_snapshot" => json!({
             "id": SHA256, "sha256": SHA256, "file": format!("{LOCAL_DIRECTORY}/one.db"), "revision": 1, "size": 1,
@@ -226,7 +227,7 @@ pub(super) async fn state_after_create(block: &Block, config: &Value) -> Option<
         name => kept(name),
     };
     let state = with_results(&plan.state, &to_value(&results).unwrap());
-    Some(Prior { state, private: remembered.unwrap_or_default().to_vec() })
+    Some(Prior { state, private: private_state_format::encode(&remembered, b"") })
 }
 
 fn with_results(planned: &Value, results: &Value) -> Value {

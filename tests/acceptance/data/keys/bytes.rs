@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
+use terraform_provider_etcd::plugin::private_state_format;
 use unicode_normalization::UnicodeNormalization as _;
 
 use super::{
@@ -233,15 +234,13 @@ fn an_altered_value_of_an_earlier_state_is_corrected_and_never_written() -> Resu
         let mut resources = state["resources"].as_array_mut().into_iter().flatten();
         let key = &mut resources.find(|one| one["type"] == "etcd_key").context("no key")?["instances"][0];
         key["attributes"]["value"] = exact.replace('\\', "\u{fffd}").into();
-        let private = String::from_utf8(decode_base64(&key["private"])?)?;
-        let (remembered, own) = private.trim_start_matches("remembered=").split_once('\n').context("no cluster")?;
-        let (mut remembered, mut own): (Value, Value) =
-            (serde_json::from_slice(&STANDARD.decode(remembered)?)?, serde_json::from_str(own)?);
+        let (mut remembered, own) = private_state_format::decode(&decode_base64(&key["private"])?);
+        let mut own: Value = serde_json::from_slice(&own)?;
         own["notes"] = json!([]);
-        remembered["cluster"][if restored { "token" } else { "domain" }] = "earlier".into();
+        remembered.get_mut("cluster").context("no cluster")?[if restored { "token" } else { "domain" }] =
+            "earlier".into();
         key["attributes"]["cluster_revision"] = "earlier".into();
-        key["private"] =
-            STANDARD.encode(format!("remembered={}\n{own}", STANDARD.encode(remembered.to_string()))).into();
+        key["private"] = STANDARD.encode(private_state_format::encode(&remembered, own.to_string().as_bytes())).into();
         Ok(std::fs::write(file, state.to_string())?)
     };
     alter(false)?;
