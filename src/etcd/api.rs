@@ -6,6 +6,7 @@
 mod auth;
 mod auth_revision_retry;
 mod cluster_version;
+mod currency;
 mod errors;
 mod http_pages;
 pub mod keys;
@@ -127,6 +128,7 @@ pub struct MemberApi {
     member_name: String,
     /// Set once the cluster is known to have no member that runs etcd 3.4.
     cluster_known_newer_than_3_4: Arc<OnceLock<()>>,
+    currency: currency::Currency,
 }
 
 impl MemberApi {
@@ -175,7 +177,14 @@ impl MemberApi {
         let timeout_error =
             |_| ApiError::Timeout { member: member_name.clone(), call: "connect".to_owned(), waited: timeout };
         let (client, channel) = tokio::time::timeout(timeout, connecting.boxed()).await.map_err(timeout_error)??;
-        Ok(Self { client, channel, dialer, member_name, cluster_known_newer_than_3_4: Arc::default() })
+        Ok(Self {
+            client,
+            channel,
+            dialer,
+            member_name,
+            cluster_known_newer_than_3_4: Arc::default(),
+            currency: currency::Currency::default(),
+        })
     }
 
     /// The underlying `etcd_client` client, for calls that are not wrapped here (leases, locks, watches).
@@ -223,7 +232,7 @@ impl MemberApi {
         let mut client = self.raw_client();
         // The value of that key, if there is one, stays on the server.
         let request = client.get("health", Some(GetOptions::new().with_count_only()));
-        self.call_with_timeout("get", timeout, request).await.map(drop)
+        self.currency.prove_by(self.call_with_timeout("get", timeout, request)).await.map(drop)
     }
 
     /// Whether the leader in this member's `status` may exist. A member that does not count itself as a voter holds no

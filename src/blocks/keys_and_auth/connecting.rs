@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{AccessError, CONNECT_TIMEOUT, QUERY_TIMEOUT, REFRESH_TIMEOUT, TargetCluster};
+use super::{APPLY_TIMEOUT, AccessError, CONNECT_TIMEOUT, QUERY_TIMEOUT, REFRESH_TIMEOUT, TargetCluster};
 use crate::etcd::api::MemberApi;
 use crate::etcd::certificates::{ETCD_ROOT_USER, parse};
 use crate::fleet::members::borrow_certificate::{borrow_from_server, client_with_borrowed_certificate};
@@ -67,41 +69,81 @@ impl TargetCluster<'_> {
         }
     }
 
-    /// Connects to a member of a quorum for a delete, skipping servers of another cluster. If one delete has waited in
-    /// vain, the next ones don't wait again.
+    /// Skips the servers of another cluster, as every delete has to.
     ///
     /// # Errors
     ///
-    /// [`AccessError::NoQuorum`].
-    pub async fn connect_for_delete(mut self) -> Result<MemberApi, AccessError> {
+    /// If no server of this cluster is left.
+    async fn exclude_other_clusters(&mut self) -> Result<(), AccessError> {
         let other_servers = exclude_servers_of_other_clusters(self.connections, &mut self.model).await;
-        if other_servers.no_member_of_this_cluster_is_left {
-            return Err(AccessError::ServersOfOtherCluster(other_servers.servers));
+        match other_servers.no_member_of_this_cluster_is_left {
+            true => Err(AccessError::ServersOfOtherCluster(other_servers.servers)),
+            false => Ok(()),
         }
-        let connection = self.shared_etcd_connection().map_err(no_quorum)?;
-        fail_if_recent_outage(connection.last_outage.lock().await.as_ref())?;
-        let result = self.connect_with_retries(Instant::now() + REFRESH_TIMEOUT).await;
-        if let Err(AccessError::NoQuorum(reason)) = &result {
-            *connection.last_outage.lock().await = Some((Instant::now(), ClusterOutage::NoQuorum(reason.clone())));
-        }
-        result
     }
 
-    /// Runs the linearizable reads of a refresh. They prove the quorum themselves, so an open connection is used at once.
+    /// Runs the first request of a delete like [`Self::begin_change`]. If one delete has waited for a quorum in vain,
+    /// the next ones don't wait again.
+    pub async fn begin_delete<T, F: Future<Output = Result<T, AccessError>>>(
+        mut self,
+        request: impl Fn(MemberApi) -> F,
+    ) -> Result<(MemberApi, T), AccessError> {
+        self.exclude_other_clusters().await?;
+        let connection = self.shared_etcd_connection().map_err(no_quorum)?;
+        fail_if_recent_outage(connection.last_outage.lock().await.as_ref())?;
+        let connect = async {
+            let result = self.connect_with_retries(Instant::now() + REFRESH_TIMEOUT).await;
+            if let Err(AccessError::NoQuorum(reason)) = &result {
+                *connection.last_outage.lock().await = Some((Instant::now(), ClusterOutage::NoQuorum(reason.clone())));
+            }
+            result
+        };
+        self.send_or_connect(request, connect.boxed()).await
+    }
+
+    /// Runs the first request of a create or update, and returns the member that answered it. The request has to need
+    /// a quorum, and be safe to repeat.
+    pub async fn begin_change<T, F: Future<Output = Result<T, AccessError>>>(
+        &self,
+        request: impl Fn(MemberApi) -> F,
+    ) -> Result<(MemberApi, T), AccessError> {
+        self.send_or_connect(request, self.connect_with_retries(Instant::now() + APPLY_TIMEOUT).boxed()).await
+    }
+
+    /// Runs the reads of a refresh, which have to prove the quorum themselves.
     pub async fn read_for_refresh<T, F: Future<Output = Result<T, AccessError>>>(
         &self,
         read: impl Fn(MemberApi) -> F,
     ) -> Result<T, AccessError> {
         let connection = self.shared_etcd_connection().map_err(no_quorum)?;
         fail_if_recent_outage(connection.last_outage.lock().await.as_ref())?;
+        Ok(self.send_or_connect(read, self.connect_for_refresh().boxed()).await?.1)
+    }
+
+    /// Sends a request over the open connection, without a proof of the quorum. If there is none, or the request fails,
+    /// it sends it over the one that `connect` finds.
+    async fn send_or_connect<T, F: Future<Output = Result<T, AccessError>>>(
+        &self,
+        request: impl Fn(MemberApi) -> F,
+        connect: BoxFuture<'_, Result<MemberApi, AccessError>>,
+    ) -> Result<(MemberApi, T), AccessError> {
+        let connection = self.shared_etcd_connection().map_err(no_quorum)?;
         // While another block connects, this one waits with it.
         let last_attempt = connection.last_connection_attempt.try_lock().ok().and_then(|attempt| attempt.clone());
-        if let Some((_, Ok(api))) = last_attempt
-            && let Ok(Ok(result)) = timeout(QUERY_TIMEOUT, read(api)).await
-        {
-            return Ok(result);
+        if let Some((attempted_at, Ok(api))) = last_attempt {
+            match timeout(QUERY_TIMEOUT, request(api.clone())).await {
+                Ok(Ok(answer)) => return Ok((api, answer)),
+                Ok(Err(error)) if !error.is_cluster_outage() => {}
+                // Asking this member for a proof would take as long again.
+                _ => {
+                    if let Ok(mut attempt) = connection.last_connection_attempt.try_lock() {
+                        attempt.take_if(|(at, _)| *at == attempted_at);
+                    }
+                }
+            }
         }
-        read(self.connect_for_refresh().await?).await
+        let api = connect.await?;
+        Ok((api.clone(), request(api).await?))
     }
 
     /// Connects to a member of a quorum for a refresh, which can keep the last known state. If no member responds, only
@@ -177,7 +219,7 @@ impl TargetCluster<'_> {
         !responses.is_empty() && responses.into_iter().all(|expired| expired)
     }
 
-    fn shared_etcd_connection(&self) -> Result<Arc<SharedEtcdConnection>, ConnectionError> {
+    pub(super) fn shared_etcd_connection(&self) -> Result<Arc<SharedEtcdConnection>, ConnectionError> {
         let cas = self.model.certificate_authorities.as_ref();
         let trusted_pem = cas.map(|cas| cas.client.trusted_certificates_pem().to_owned());
         self.connections.shared_etcd_connection(self.model.token(), trusted_pem)

@@ -1,14 +1,11 @@
 //! Creates and updates of keys, users, roles and access control. An update does only what its plan showed.
 
-use tokio::time::Instant;
-
 use super::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use super::terraform_responses::apply_error;
-use super::{APPLY_TIMEOUT, AccessError, TargetCluster, state_from_plan};
+use super::{AccessError, TargetCluster, state_from_plan};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::write_only_cluster_argument::is_companion_of_cluster_argument;
 use crate::config::schema::access::{AUTH, KEY};
-use crate::etcd::api::MemberApi;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
 use crate::plugin::diagnostics::Diagnostics;
@@ -82,7 +79,7 @@ pub async fn create_or_update<'a>(
     description: &str,
     path: Path,
     request: &ApplyRequest,
-    work: impl AsyncFnOnce(&TargetCluster<'a>, &MemberApi, &mut EntityOwnershipClaim<'a>) -> Result<(), AccessError>,
+    work: impl AsyncFnOnce(&TargetCluster<'a>, &mut EntityOwnershipClaim<'a>) -> Result<(), AccessError>,
 ) -> ApplyResponse {
     let state = state_from_plan(&request.planned);
     let reason = ApplyReason::from_plan(&request.prior, &state, &request.private);
@@ -98,7 +95,7 @@ pub async fn create_or_update<'a>(
         Err(error) => return ApplyResponse::unchanged(request.prior.clone(), request.private.clone(), error.into()),
     };
     let cluster = TargetCluster::from_block(connections, &state);
-    let (private, outcome) = claim.connect_and_run_with_claim(cluster, Instant::now() + APPLY_TIMEOUT, work).await;
+    let (private, outcome) = claim.run_with_claim(cluster, work).await;
     match outcome {
         Ok(()) => ApplyResponse { state, private, diagnostics: Diagnostics::new() },
         // After a failure the next apply completes a partial change.

@@ -31,7 +31,7 @@ use crate::host::Secret;
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::{Value, from_value};
 use crate::plugin::verbatim_user_data::UnsafeTextError;
-use ownership_claims::KeyOrAuthEntity;
+use ownership_claims::{KeyOrAuthEntity, OwnerRecord};
 pub use planning::{plan_destroy, plan_id_and_replacement, state_from_plan};
 pub use terraform_responses::{data_source_error, delete_response, error_diagnostic, refresh_response};
 
@@ -78,6 +78,18 @@ pub enum AccessError {
 impl AccessError {
     pub fn after_password_change(error: impl Into<Self>) -> Self {
         Self::AfterPasswordChange(Box::new(error.into()))
+    }
+
+    /// Whether the cluster could not be reached, or has lost its quorum.
+    fn is_cluster_outage(&self) -> bool {
+        matches!(
+            self,
+            Self::NoQuorum(_)
+                | Self::RootCertificateExpired
+                | Self::EtcdApiFailed(
+                    ApiError::NoLeader { .. } | ApiError::Timeout { .. } | ApiError::Unreachable { .. }
+                )
+        )
     }
 
     fn code(&self) -> Option<&'static str> {
@@ -216,19 +228,19 @@ pub async fn is_auth_enabled(api: &MemberApi) -> Result<bool, AccessError> {
 
 /// Whether a newer Terraform object owns this key, user or role, so that its delete must leave it alone. Every delete
 /// checks this first.
-pub async fn is_owned_by_newer_terraform_object(
+pub fn is_owned_by_newer_terraform_object(
     connections: &Connections,
     entity: &KeyOrAuthEntity,
-    api: &MemberApi,
+    record: Option<&OwnerRecord>,
     private: &[u8],
-) -> Result<bool, AccessError> {
+) -> bool {
     entity.mark_applied_in_run_notes();
     let has_newer_owner = !PrivateState::decode(private).has_flag(PrivateFlag::PlanCreatesResource)
-        && entity.has_newer_owner(connections, api, private).await?;
+        && entity.has_newer_owner(connections, record, private);
     if has_newer_owner {
         tracing::info!("{} belongs to a newer Terraform resource: it stays as it is", entity.owner_record_etcd_key());
     }
-    Ok(has_newer_owner)
+    has_newer_owner
 }
 
 #[cfg(test)]

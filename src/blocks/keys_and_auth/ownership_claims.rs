@@ -4,9 +4,7 @@
 
 use std::fmt;
 
-use tokio::time::Instant;
-
-use super::{ABSENT_REVISION, AccessError, TargetCluster};
+use super::{ABSENT_REVISION, AccessError, TargetCluster, is_owned_by_newer_terraform_object};
 use crate::blocks::ownership::terraform_objects::{self, ObjectPlan, ProvisionalOwnerGuard};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::random::random_object_id;
@@ -199,25 +197,30 @@ impl KeyOrAuthEntity {
         is_owned_by_other
     }
 
-    /// Whether the entity belongs to a newer object than the one with this private state.
+    /// Whether the entity with this record belongs to a newer object than the one with this private state.
+    pub fn has_newer_owner(&self, connections: &Connections, record: Option<&OwnerRecord>, private: &[u8]) -> bool {
+        let own_id = PrivateState::decode(private).terraform_object_id;
+        let recorded_owner = record.and_then(|record| record.owner.as_ref());
+        connections
+            .newest_terraform_objects()
+            .and_then(|newest_objects| newest_objects.has_newer_owner(&self.key_in_process, own_id.as_ref()))
+            .unwrap_or_else(|| is_superseded_by_newer_object(own_id.as_ref(), recorded_owner))
+    }
+
+    /// Connects for the entity's delete. `None` if a newer object owns the entity.
     ///
     /// # Errors
     ///
     /// If etcd does not respond.
-    pub async fn has_newer_owner(
+    pub async fn begin_delete(
         &self,
         connections: &Connections,
-        api: &MemberApi,
+        prior: &Value,
         private: &[u8],
-    ) -> Result<bool, ApiError> {
-        let own_id = PrivateState::decode(private).terraform_object_id;
-        let has_newer_owner = connections
-            .newest_terraform_objects()
-            .and_then(|newest_objects| newest_objects.has_newer_owner(&self.key_in_process, own_id.as_ref()));
-        Ok(match has_newer_owner {
-            Some(has_newer_owner) => has_newer_owner,
-            None => is_superseded_by_newer_object(own_id.as_ref(), self.read_owner(api).await?.as_ref()),
-        })
+    ) -> Result<Option<MemberApi>, AccessError> {
+        let read = async |api: MemberApi| Ok(self.read_owner_record(&api).await?);
+        let (api, record) = TargetCluster::from_block(connections, prior)?.begin_delete(read).await?;
+        Ok((!is_owned_by_newer_terraform_object(connections, self, record.as_ref(), private)).then_some(api))
     }
 
     /// Marks the entity in etcd as left to its next object, instead of deleting it before a create of the same entity.
@@ -343,19 +346,13 @@ impl<'a> EntityOwnershipClaim<'a> {
         Ok(Self { entity, terraform_object_id, provisional_owner_guard, should_save_object_id, record: None })
     }
 
-    /// Connects to the cluster, runs `work`, and returns the private state to keep with the outcome.
-    pub async fn connect_and_run_with_claim(
+    /// Runs `work`, and returns the private state to keep with the outcome.
+    pub async fn run_with_claim(
         mut self,
         cluster: Result<TargetCluster<'a>, AccessError>,
-        deadline: Instant,
-        work: impl AsyncFnOnce(&TargetCluster<'a>, &MemberApi, &mut Self) -> Result<(), AccessError>,
+        work: impl AsyncFnOnce(&TargetCluster<'a>, &mut Self) -> Result<(), AccessError>,
     ) -> (Vec<u8>, Result<(), AccessError>) {
-        let connect_and_work = async {
-            let cluster = cluster?;
-            let api = cluster.connect_with_retries(deadline).await?;
-            work(&cluster, &api, &mut self).await
-        };
-        let outcome = connect_and_work.await;
+        let outcome = async { work(&cluster?, &mut self).await }.await;
         if outcome.is_ok()
             && let Some(guard) = self.provisional_owner_guard
         {
@@ -365,18 +362,23 @@ impl<'a> EntityOwnershipClaim<'a> {
         (PrivateState::with_only_object_id(id).encode(), outcome)
     }
 
-    /// Reads who owns the entity, before the entity itself is read. An object that is in the state counts as the owner.
+    /// Connects, and reads who owns the entity, before the entity itself is read. An object that is in the state counts
+    /// as the owner.
     ///
     /// # Errors
     ///
     /// If etcd does not respond.
-    pub async fn find_owner(&mut self, api: &MemberApi) -> Result<Owner, ApiError> {
-        self.record = self.entity.read_owner_record(api).await?;
-        Ok(match &self.record {
+    pub async fn find_owner(&mut self, cluster: &TargetCluster<'_>) -> Result<(MemberApi, Owner), AccessError> {
+        let entity = &self.entity;
+        let (api, record) =
+            cluster.begin_change(async |api: MemberApi| Ok(entity.read_owner_record(&api).await?)).await?;
+        self.record = record;
+        let owner = match &self.record {
             _ if self.provisional_owner_guard.is_none() => Owner::ThisResource,
             Some(record) => record.classify(Some(&self.terraform_object_id), None),
             None => Owner::Unclaimed,
-        })
+        };
+        Ok((api, owner))
     }
 
     /// Marks an entity that a create is about to add as unfinished, until [`Self::take_ownership`]. After an

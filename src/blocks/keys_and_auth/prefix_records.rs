@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 
 use super::ownership_claims::{KeyOrAuthEntity, record_directory};
 use super::warnings::AccessWarning;
-use super::{AccessError, REFRESH_TIMEOUT, manual_commands};
+use super::{AccessError, REFRESH_TIMEOUT, TargetCluster, manual_commands};
 use crate::config::schema::access::AUTH;
 use crate::core::access::prefix::{self, KeyRecord, PrefixRecord, Records};
 use crate::core::access::{AccessRefusal, KeyRange, Owner};
@@ -52,6 +52,30 @@ pub async fn list(api: &MemberApi, block: &Value) -> Result<NamePage, AccessErro
     Ok(api.list_names(&range, MAX_RECORDS, REFRESH_TIMEOUT).await?)
 }
 
+/// Takes a record's key apart, into its object ID and its prefix.
+fn id_and_prefix<'a>(directory: &str, location: &'a [u8]) -> Option<(&'a str, &'a str)> {
+    std::str::from_utf8(location).ok()?.strip_prefix(directory)?.split_once('/')
+}
+
+impl TargetCluster<'_> {
+    /// Keeps a listing for [`Self::revision_without_prefix_for`].
+    pub fn remember_prefixes(&self, block: &Value, page: &NamePage) {
+        if let (Ok(connection), None) = (self.shared_etcd_connection(), &page.rest) {
+            let directory = record_directory(KIND, block);
+            let prefixes =
+                page.keys.iter().filter_map(|location| Some(id_and_prefix(&directory, location)?.1.to_owned()));
+            *connection.listed_prefixes.lock() = (prefixes.collect(), page.revision);
+        }
+    }
+
+    /// A revision at which no prefix could have this key. Until a listing is known that is 0, when there was none.
+    pub fn revision_without_prefix_for(&self, key: &str) -> Option<i64> {
+        let connection = self.shared_etcd_connection().ok()?;
+        let (prefixes, revision) = &*connection.listed_prefixes.lock();
+        (!prefixes.iter().any(|prefix| key.starts_with(prefix))).then_some(*revision)
+    }
+}
+
 /// Reads the record of the object `own_id`, and those of the prefixes and keys that overlap one of `prefixes`.
 pub async fn read_around(
     api: &MemberApi,
@@ -85,8 +109,8 @@ pub async fn read(
         .keys
         .iter()
         .filter_map(|location| {
+            let (id, prefix) = id_and_prefix(&directory, location)?;
             let location = std::str::from_utf8(location).ok()?;
-            let (id, prefix) = location.strip_prefix(&directory)?.split_once('/')?;
             (is_own(id) || is_wanted(prefix)).then_some((location, id, prefix))
         })
         .collect();

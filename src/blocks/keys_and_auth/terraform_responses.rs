@@ -9,7 +9,6 @@ use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{AUTH, entity_name};
 use crate::config::warnings;
 use crate::core::membership::leaving::PlannedClusterOutcome;
-use crate::etcd::api::ApiError;
 use crate::fleet::run_notes::RunNoteEvent;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::unreachable;
@@ -156,7 +155,7 @@ fn failed_delete_diagnostic(
             "Its state has the cluster's token from before a recovery or a restore. Put the block back with the current `cluster`, and apply. Then \
              remove the block, and apply again."
         }
-        _ if !is_cluster_outage(error) => return diagnostic,
+        _ if !error.is_cluster_outage() => return diagnostic,
         (_, PlannedClusterOutcome::MayBeDestroyed) => {
             return AccessWarning::NotDeletedFromDestroyedCluster { resource_description, why }.into();
         }
@@ -176,18 +175,6 @@ fn failed_delete_diagnostic(
          It then remains in etcd until you run this on a server of the cluster:\n\n  {removal_command}"
     );
     diagnostic
-}
-
-/// Whether the error means that the cluster could not be reached, or has lost its quorum.
-fn is_cluster_outage(error: &AccessError) -> bool {
-    matches!(
-        error,
-        AccessError::NoQuorum(_)
-            | AccessError::RootCertificateExpired
-            | AccessError::EtcdApiFailed(
-                ApiError::NoLeader { .. } | ApiError::Timeout { .. } | ApiError::Unreachable { .. }
-            )
-    )
 }
 
 /// Builds the error of a data source that could not read from etcd.

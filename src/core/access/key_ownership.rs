@@ -53,7 +53,9 @@ pub fn decide_key_step(reason: KeyWriteReason, value: ObservedKeyValue, owner: O
         (Create, _, Owner::Unclaimed) | (Create, DifferentValue, Owner::OtherTerraformObject) => {
             KeyStep::RefuseForeignKey
         }
-        (ValueChanged | ClusterDataReplaced | RecordedOwnerDiffers, _, Owner::ThisResource) => KeyStep::NoChange,
+        // A create finds its own write if the answer to it was lost.
+        (Create, SameValue, Owner::ThisResource)
+        | (ValueChanged | ClusterDataReplaced | RecordedOwnerDiffers, _, Owner::ThisResource) => KeyStep::NoChange,
         _ => KeyStep::WriteOwnerRecordOnly,
     }
 }
@@ -98,6 +100,11 @@ mod tests {
                 RefuseForeignKey
             ]
         );
+    }
+
+    #[test]
+    fn a_create_whose_answer_was_lost_is_not_repeated() {
+        assert_eq!(decide_key_step(KeyWriteReason::Create, ObservedKeyValue::SameValue, Owner::ThisResource), NoChange);
     }
 
     #[test]

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use etcd_client::{Client, Compare, CompareOp, GetOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{
+    Client, Compare, CompareOp, GetOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
+};
 use futures::stream::{self, StreamExt as _};
 
 use super::{ApiError, MemberApi, response_limits};
@@ -66,6 +68,8 @@ pub struct NamePage {
 pub struct Transaction<'a> {
     /// Keys, each with the revision of its last change. A missing key has the revision 0.
     pub unchanged: Vec<(&'a str, i64)>,
+    /// Keys, each with the value that it must have.
+    pub equal: Vec<(&'a str, &'a [u8])>,
     /// Keys that must not exist.
     pub absent: Vec<String>,
     /// Keys that must have no lease.
@@ -92,6 +96,14 @@ fn stored_key(pair: etcd_client::KeyValue) -> (Vec<u8>, StoredKey) {
     let has_lease = pair.lease() != NO_LEASE;
     let (key, value) = pair.into_key_value();
     (key, StoredKey { value, revision, has_lease })
+}
+
+/// The key that each read of a transaction has found.
+fn first_entries(response: &TxnResponse) -> impl Iterator<Item = etcd_client::KeyValue> {
+    response.op_responses().into_iter().filter_map(|response| match response {
+        TxnOpResponse::Get(mut response) => response.take_kvs().pop(),
+        _ => None,
+    })
 }
 
 impl MemberApi {
@@ -128,7 +140,8 @@ impl MemberApi {
         let mut limit = FIRST_PAGE_KEYS;
         loop {
             let options = GetOptions::new().with_range(end).with_limit(limit).with_revision(revision);
-            let mut page = match self.call_with_timeout("get", timeout, client.get(start_key, Some(options))).await {
+            let read = self.call_with_timeout("get", timeout, client.get(start_key, Some(options)));
+            let mut page = match self.currency.prove_by(read).await {
                 Err(ApiError::ResponseTooLarge { .. }) => return Ok(KeyListing::TooLarge),
                 page => page?,
             };
@@ -170,6 +183,27 @@ impl MemberApi {
         let request = client.get(key, Some(GetOptions::new().with_revision(revision).with_keys_only()));
         let response = self.call_with_timeout("get", timeout, request).await?;
         Ok(response.kvs().first().map(|pair| ValueAndRevision { value: None, mod_revision: pair.mod_revision() }))
+    }
+
+    /// Reads two keys from the member's own data, without a quorum. `None` unless both exist, and the member has
+    /// recently proved that it is current.
+    pub async fn get_pair_if_current(
+        &self,
+        keys: [&str; 2],
+        timeout: Duration,
+    ) -> Result<Option<[KeyValue; 2]>, ApiError> {
+        if !self.currency.is_proved() {
+            return Ok(None);
+        }
+        let gets = keys.map(|key| TxnOp::get(key, Some(GetOptions::new().with_serializable())));
+        let mut client = self.client_for_large_values().await?;
+        let response = match self.call_with_timeout("get", timeout, client.txn(Txn::new().and_then(gets))).await {
+            Err(ApiError::ResponseTooLarge { .. }) => return Ok(None),
+            response => response?,
+        };
+        let entries = first_entries(&response).map(key_value);
+        let readable = entries.filter(|entry| entry.key.len() + entry.value.len() <= MAX_LISTING_BYTES);
+        Ok(Vec::from_iter(readable).try_into().ok())
     }
 
     /// Lists up to `limit` keys of a range, without their values.
@@ -236,11 +270,7 @@ impl MemberApi {
     async fn get_batch(&self, gets: &[TxnOp], timeout: Duration) -> Result<Vec<(Vec<u8>, StoredKey)>, ApiError> {
         let mut client = self.client_for_large_values().await?;
         let response = self.call_with_timeout("get", timeout, client.txn(Txn::new().and_then(gets))).await?;
-        let entries = response.op_responses().into_iter().filter_map(|response| match response {
-            TxnOpResponse::Get(mut response) => response.take_kvs().pop(),
-            _ => None,
-        });
-        Ok(entries.map(stored_key).collect())
+        Ok(first_entries(&response).map(stored_key).collect())
     }
 
     /// Commits a [`Transaction`] of these conditions and changes.
@@ -259,6 +289,7 @@ impl MemberApi {
     pub async fn commit(&self, transaction: &Transaction<'_>, timeout: Duration) -> Result<Option<i64>, ApiError> {
         let to_condition = |(key, revision): &(&str, i64)| Compare::mod_revision(*key, CompareOp::Equal, *revision);
         let mut conditions: Vec<Compare> = transaction.unchanged.iter().map(to_condition).collect();
+        conditions.extend(transaction.equal.iter().map(|(key, value)| Compare::value(*key, CompareOp::Equal, *value)));
         conditions.extend(transaction.absent.iter().map(|key| Compare::version(key.as_str(), CompareOp::Equal, 0)));
         conditions.extend(transaction.unleased.iter().map(|key| Compare::lease(*key, CompareOp::Equal, NO_LEASE)));
         if let Some((prefix, revision)) = transaction.nothing_new {

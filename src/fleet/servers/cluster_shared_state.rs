@@ -39,6 +39,8 @@ pub struct SharedEtcdConnection {
     pub last_connection_attempt: Mutex<Option<(Instant, Result<MemberApi, String>)>>,
     /// When a refresh gave up on reaching the cluster, and why.
     pub last_outage: Mutex<Option<(Instant, ClusterOutage)>>,
+    /// The prefixes that had an ownership record when a key last listed them, and the revision of that listing.
+    pub listed_prefixes: parking_lot::Mutex<(Vec<String>, i64)>,
     /// The member states that the first delete of this run observed, by server.
     pub member_states_at_first_delete: Mutex<BTreeMap<String, MemberState>>,
 }

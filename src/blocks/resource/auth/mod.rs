@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::{
-    AccessError, MembersOn34, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled,
-    is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, refresh_response, send_auth_calls,
+    AccessError, MembersOn34, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, plan_destroy,
+    plan_id_and_replacement, refresh_response, send_auth_calls,
 };
 use crate::config::model::random::random_hex_token;
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
@@ -35,14 +35,16 @@ impl AuthResource {
     }
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+        TargetCluster::from_block(&self.connections, &request.state)?
+            .read_for_refresh(|api| Self::read_auth(api, request))
+            .await
+    }
+
+    async fn read_auth(api: MemberApi, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = TargetCluster::from_block(&self.connections, state)?.connect_for_refresh().await?;
-        if !is_auth_enabled(&api).await? {
-            return Ok(None);
-        }
         let private =
             KeyOrAuthEntity::from_block(ENTITY_KIND, state).refreshed_private_state(&api, &request.private).await?;
-        Ok(Some((state.clone(), private)))
+        Ok(is_auth_enabled(&api).await?.then(|| (state.clone(), private)))
     }
 
     async fn enable_auth(
@@ -73,14 +75,13 @@ impl AuthResource {
         if entity.is_being_replaced(private) {
             return Ok(());
         }
-        let api = TargetCluster::from_block(&self.connections, prior)?.connect_for_delete().await?;
-        if is_owned_by_newer_terraform_object(&self.connections, &entity, &api, private).await? {
+        let Some(api) = &entity.begin_delete(&self.connections, prior, private).await? else {
             return Ok(());
-        }
-        if is_auth_enabled(&api).await? {
+        };
+        if is_auth_enabled(api).await? {
             api.auth_disable(REFRESH_TIMEOUT).await?;
         }
-        Ok(entity.delete_owner_record(&api).await?)
+        Ok(entity.delete_owner_record(api).await?)
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
@@ -91,8 +92,9 @@ impl AuthResource {
             Ok(password) => Secret::new(password),
             Err(error) => return ApplyResponse::unchanged(request.prior, request.private, error.into()),
         };
-        let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
-            let owner = claim.find_owner(api).await?;
+        let work = async |cluster: &TargetCluster<'_>, claim: &mut EntityOwnershipClaim<'_>| {
+            let (api, owner) = claim.find_owner(cluster).await?;
+            let api = &api;
             if !only_reclaims && !is_auth_enabled(api).await? {
                 Self::enable_auth(cluster, api, &root_password).await?;
                 if owner == Owner::Unclaimed {

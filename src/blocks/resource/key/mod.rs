@@ -1,5 +1,6 @@
 //! `etcd_key`: one key and its value.
 
+mod ordinary;
 mod value;
 mod write;
 
@@ -17,7 +18,7 @@ use crate::config::model::write_only_cluster_argument::with_cluster_only_in_priv
 use crate::config::schema::access::KEY;
 use crate::core::access::AccessRefusal;
 use crate::etcd::api::MemberApi;
-use crate::etcd::api::keys::LATEST_REVISION;
+use crate::etcd::api::keys::{LATEST_REVISION, ValueAndRevision};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
@@ -49,10 +50,18 @@ impl KeyResource {
     async fn read_key(api: MemberApi, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
-        let (entry, record) = tokio::try_join!(
-            api.get_key_entry(key_name(state), LATEST_REVISION, REFRESH_TIMEOUT),
-            entity.read_owner_record(&api)
-        )?;
+        let names = [key_name(state), entity.owner_record_etcd_key()];
+        let (entry, record) = match api.get_pair_if_current(names, REFRESH_TIMEOUT).await? {
+            Some([key, record]) => (
+                Some(ValueAndRevision { value: Some(key.value), mod_revision: key.mod_revision }),
+                Some(entity.parse_record(&record.value, record.mod_revision)),
+            ),
+            // Only a quorum can tell that a key or its record is missing.
+            None => tokio::try_join!(
+                api.get_key_entry(key_name(state), LATEST_REVISION, REFRESH_TIMEOUT),
+                entity.read_owner_record(&api)
+            )?,
+        };
         let Some(entry) = entry else { return Ok(None) };
         let prior_private = PrivateState::decode(&request.private);
         // Only a record protects the key from `delete_other_keys`, so the next apply writes one.
@@ -88,8 +97,8 @@ impl KeyResource {
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let mut outcome = None;
-        let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
-            outcome = Some(write::write_key_and_owner_record(api, &request, claim).await?);
+        let work = async |cluster: &TargetCluster<'_>, claim: &mut EntityOwnershipClaim<'_>| {
+            outcome = Some(write::write_key_and_owner_record(cluster, &request, claim).await?);
             Ok(())
         };
         let description = format!("The key {}", key_name(&request.planned));
@@ -118,14 +127,22 @@ impl KeyResource {
     }
 
     async fn delete_key(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &TargetCluster::from_block(&self.connections, prior)?.connect_for_delete().await?;
-        let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
+        let entity = &KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
+        let cluster = || TargetCluster::from_block(&self.connections, prior);
+        if let Some(id) = &ordinary::id_for_delete(&self.connections, entity, private)
+            && let (_, true) = cluster()?.begin_delete(|api| ordinary::delete(api, prior, entity, id)).await?
+        {
+            entity.mark_applied_in_run_notes();
+            return Ok(());
+        }
+
         for _ in 0..MAX_WRITE_ATTEMPTS {
-            let record_revision =
-                entity.read_owner_record(api).await?.map_or(ABSENT_REVISION, |record| record.written_at_revision);
-            if is_owned_by_newer_terraform_object(&self.connections, &entity, api, private).await? {
+            let read = async |api: MemberApi| Ok(entity.read_owner_record(&api).await?);
+            let (api, record) = &cluster()?.begin_delete(read).await?;
+            if is_owned_by_newer_terraform_object(&self.connections, entity, record.as_ref(), private) {
                 return Ok(());
             }
+            let record_revision = record.as_ref().map_or(ABSENT_REVISION, |record| record.written_at_revision);
             // A prefix that takes a key deletes the key's record.
             if record_revision == ABSENT_REVISION
                 && prefix_records::is_key_of_prefix(api, prior, key_name(prior)).await?

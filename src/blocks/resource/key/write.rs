@@ -3,17 +3,19 @@
 
 use futures::TryFutureExt as _;
 
+use super::ordinary::OrdinaryWrite;
 use super::{MAX_WRITE_ATTEMPTS, key_name, value};
 use crate::blocks::keys_and_auth::create_or_update::{ApplyReason, cluster_data_was_replaced};
 use crate::blocks::keys_and_auth::ownership_claims::EntityOwnershipClaim;
 use crate::blocks::keys_and_auth::warnings::AccessWarning;
-use crate::blocks::keys_and_auth::{ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, prefix_records};
+use crate::blocks::keys_and_auth::{ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, TargetCluster, prefix_records};
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::access::KEY;
 use crate::core::access::key_ownership::{KeyStep, KeyWriteReason, ObservedKeyValue, decide_key_step};
 use crate::core::access::prefix::PrefixRecord;
 use crate::core::access::{AccessRefusal, Owner};
 use crate::etcd::api::MemberApi;
+use crate::etcd::api::keys::NamePage;
 use crate::plugin::block::ApplyRequest;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
@@ -25,7 +27,7 @@ pub(super) struct WriteOutcome {
 }
 
 pub(super) async fn write_key_and_owner_record(
-    api: &MemberApi,
+    cluster: &TargetCluster<'_>,
     request: &ApplyRequest,
     claim: &mut EntityOwnershipClaim<'_>,
 ) -> Result<WriteOutcome, AccessError> {
@@ -38,12 +40,29 @@ pub(super) async fn write_key_and_owner_record(
     let object_id = claim.terraform_object_id().to_string();
     let is_imported = PrivateState::decode(&request.private).is_imported();
 
+    let ordinary = desired_value.as_deref().filter(|_| !is_imported);
+    let ordinary = ordinary.and_then(|value| Some((OrdinaryWrite::of(cluster, request, reason, value)?, value)));
+    if let Some((write, value)) = &ordinary {
+        let commit = |api| write.commit(api, (key, value), (&record_key, object_id.as_bytes()));
+        if let (_, Some(revision)) = cluster.begin_change(commit).await? {
+            claim.mark_owner_record_written();
+            return Ok(WriteOutcome { revision_to_store: Some(revision), warnings: Diagnostics::new() });
+        }
+    }
+
+    let list = async |api: MemberApi| prefix_records::list(&api, &request.planned).await;
+    let (api, page) = cluster.begin_change(list).await?;
+    let api = &api;
+    if reason == KeyWriteReason::Create {
+        cluster.remember_prefixes(&request.planned, &page);
+    }
+    let mut first_page = Some(page);
     let mut turn = None;
     for _ in 0..MAX_WRITE_ATTEMPTS {
-        let mut observed = observe(api, request, claim, desired_value.as_deref()).await?;
+        let mut observed = observe(api, first_page.take(), request, claim, desired_value.as_deref()).await?;
         if observed.owning_prefix.is_some() && turn.is_none() {
             turn = Some(prefix_records::TURN.lock().await);
-            observed = observe(api, request, claim, desired_value.as_deref()).await?;
+            observed = observe(api, None, request, claim, desired_value.as_deref()).await?;
         }
         let mut conditions = vec![(record_key.as_str(), observed.record_revision.unwrap_or(ABSENT_REVISION))];
         let mut changes = vec![(record_key.as_str(), Some(object_id.as_bytes()))];
@@ -106,14 +125,19 @@ struct ObservedKey {
     owning_prefix: Option<PrefixRecord>,
 }
 
+/// Reads at the revision of `listed_prefixes`, or of a new listing.
 async fn observe(
     api: &MemberApi,
+    listed_prefixes: Option<NamePage>,
     request: &ApplyRequest,
     claim: &EntityOwnershipClaim<'_>,
     desired_value: Option<&[u8]>,
 ) -> Result<ObservedKey, AccessError> {
     let key = key_name(&request.planned);
-    let page = prefix_records::list(api, &request.planned).await?;
+    let page = match listed_prefixes {
+        Some(page) => page,
+        None => prefix_records::list(api, &request.planned).await?,
+    };
     let (entry, record, owning_prefix) = tokio::try_join!(
         api.get_key_entry(key, page.revision, REFRESH_TIMEOUT).err_into(),
         claim.entity().read_owner_record_at(api, page.revision).err_into(),

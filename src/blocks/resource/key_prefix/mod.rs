@@ -42,7 +42,8 @@ impl KeyPrefixResource {
 
     async fn write(&self, request: ApplyRequest) -> ApplyResponse {
         let mut warnings = Diagnostics::new();
-        let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
+        let work = async |cluster: &TargetCluster<'_>, claim: &mut EntityOwnershipClaim<'_>| {
+            let (api, ()) = &cluster.begin_change(confirm_quorum).await?;
             let _turn = TURN.lock().await;
             warnings = Writer::new(api, &request, Some(claim.terraform_object_id())).apply().await?;
             claim.mark_owner_record_written();
@@ -59,7 +60,8 @@ impl KeyPrefixResource {
     }
 
     async fn delete_keys(&self, request: &ApplyRequest) -> Result<Diagnostics, AccessError> {
-        let api = TargetCluster::from_block(&self.connections, &request.prior)?.connect_for_delete().await?;
+        let (api, ()) =
+            TargetCluster::from_block(&self.connections, &request.prior)?.begin_delete(confirm_quorum).await?;
         let entity = KeyOrAuthEntity::from_block(KIND, &request.prior);
         entity.mark_applied_in_run_notes();
         let id = PrivateState::decode(&request.private).terraform_object_id;
@@ -70,6 +72,11 @@ impl KeyPrefixResource {
         }
         writer.apply().await
     }
+}
+
+/// A prefix may wait long for its turn, so it finds a working member first.
+async fn confirm_quorum(api: MemberApi) -> Result<(), AccessError> {
+    Ok(api.confirm_quorum(REFRESH_TIMEOUT).await?)
 }
 
 fn prefix_of(block: &Value) -> &str {

@@ -8,8 +8,8 @@ use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::warnings::AccessWarning;
 use crate::blocks::keys_and_auth::{
-    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled,
-    is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, refresh_response, send_auth_calls,
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, plan_destroy,
+    plan_id_and_replacement, refresh_response, send_auth_calls,
 };
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::access::ROLE;
@@ -36,8 +36,13 @@ impl RoleResource {
     }
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+        TargetCluster::from_block(&self.connections, &request.state)?
+            .read_for_refresh(|api| Self::read_role(api, request))
+            .await
+    }
+
+    async fn read_role(api: MemberApi, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = TargetCluster::from_block(&self.connections, state)?.connect_for_refresh().await?;
         let name = role_name(state);
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
         let (stored_permissions, private) =
@@ -55,13 +60,14 @@ impl RoleResource {
     }
 
     async fn reconcile_role(
-        api: &MemberApi,
+        cluster: &TargetCluster<'_>,
         request: &ApplyRequest,
         claim: &mut EntityOwnershipClaim<'_>,
     ) -> Result<(), AccessError> {
         let prior = &request.prior;
         let planned = &request.planned;
-        let owner = claim.find_owner(api).await?;
+        let (api, owner) = claim.find_owner(cluster).await?;
+        let api = &api;
         if ApplyReason::from_plan(prior, planned, &request.private) == ApplyReason::OwnershipLost {
             return Ok(claim.take_ownership(api).await?);
         }
@@ -89,8 +95,8 @@ impl RoleResource {
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let description = format!("The role {}", role_name(&request.planned));
-        let work = async |_: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
-            Self::reconcile_role(api, &request, claim).await
+        let work = async |cluster: &TargetCluster<'_>, claim: &mut EntityOwnershipClaim<'_>| {
+            Self::reconcile_role(cluster, &request, claim).await
         };
         create_or_update::create_or_update(
             &self.connections,
@@ -104,12 +110,11 @@ impl RoleResource {
     }
 
     async fn delete_role(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &TargetCluster::from_block(&self.connections, prior)?.connect_for_delete().await?;
         let name = &role_name(prior);
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
-        if is_owned_by_newer_terraform_object(&self.connections, &entity, api, private).await? {
+        let Some(api) = &entity.begin_delete(&self.connections, prior, private).await? else {
             return Ok(());
-        }
+        };
         // A replacement keeps the role, since etcd also revokes a deleted role from its users.
         if entity.is_being_replaced(private) {
             return Ok(entity.mark_as_left_to_next_owner(api).await?);

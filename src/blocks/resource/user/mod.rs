@@ -9,8 +9,8 @@ use std::sync::Arc;
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::{
-    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled,
-    is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, refresh_response, send_auth_calls,
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, plan_destroy,
+    plan_id_and_replacement, refresh_response, send_auth_calls,
 };
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::access::USER;
@@ -37,8 +37,13 @@ impl UserResource {
     }
 
     async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
+        TargetCluster::from_block(&self.connections, &request.state)?
+            .read_for_refresh(|api| Self::read_user(api, request))
+            .await
+    }
+
+    async fn read_user(api: MemberApi, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
         let state = &request.state;
-        let api = TargetCluster::from_block(&self.connections, state)?.connect_for_refresh().await?;
         let name = user_name(state);
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, state);
         let (roles, private) = tokio::try_join!(
@@ -57,8 +62,9 @@ impl UserResource {
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {
         let description = format!("The user {}", user_name(&request.planned));
         let mut warnings = Diagnostics::new();
-        let work = async |cluster: &TargetCluster<'_>, api: &MemberApi, claim: &mut EntityOwnershipClaim<'_>| {
-            let owner = claim.find_owner(api).await?;
+        let work = async |cluster: &TargetCluster<'_>, claim: &mut EntityOwnershipClaim<'_>| {
+            let (api, owner) = claim.find_owner(cluster).await?;
+            let api = &api;
             if ApplyReason::from_plan(&request.prior, &request.planned, &request.private) == ApplyReason::OwnershipLost
             {
                 return Ok(claim.take_ownership(api).await?);
@@ -75,12 +81,11 @@ impl UserResource {
     }
 
     async fn delete_user(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
-        let api = &TargetCluster::from_block(&self.connections, prior)?.connect_for_delete().await?;
         let name = &user_name(prior);
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
-        if is_owned_by_newer_terraform_object(&self.connections, &entity, api, private).await? {
+        let Some(api) = &entity.begin_delete(&self.connections, prior, private).await? else {
             return Ok(());
-        }
+        };
         if entity.is_being_replaced(private) {
             return Ok(entity.mark_as_left_to_next_owner(api).await?);
         }
