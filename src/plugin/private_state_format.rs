@@ -8,13 +8,14 @@
 //! | any other | The block's own private state alone |
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
+use std::sync::LazyLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::bufread::ZlibDecoder;
-use flate2::write::ZlibEncoder;
-use flate2::{Compress, Compression, Decompress};
+use flate2::{Compress, Compression, Decompress, FlushCompress, Status};
+use parking_lot::Mutex;
 
 /// The values of remembered attributes by name, as private state has them.
 pub type SavedWriteOnlyValues = BTreeMap<String, serde_json::Value>;
@@ -69,11 +70,19 @@ fn split_first_line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 fn compress(text: &[u8]) -> io::Result<Vec<u8>> {
-    let mut deflate = Compress::new(Compression::best(), false);
+    // A compressor has large tables. One for each of thousands of calls fragments the heap.
+    static COMPRESSOR: LazyLock<Mutex<Compress>> =
+        LazyLock::new(|| Mutex::new(Compress::new(Compression::default(), false)));
+    let mut deflate = COMPRESSOR.lock();
+    deflate.reset();
     deflate.set_dictionary(DICTIONARY.as_bytes())?;
-    let mut encoder = ZlibEncoder::new_with_compress(COMPRESSED_PREFIX.to_vec(), deflate);
-    encoder.write_all(text)?;
-    encoder.finish()
+    let mut private = COMPRESSED_PREFIX.to_vec();
+    // Text that can't be compressed grows by a few bytes for each block.
+    private.reserve(text.len() + text.len() / 8 + 64);
+    match deflate.compress_vec(text, &mut private, FlushCompress::Finish)? {
+        Status::StreamEnd => Ok(private),
+        Status::Ok | Status::BufError => Err(io::ErrorKind::WriteZero.into()),
+    }
 }
 
 fn decompress(compressed: &[u8]) -> io::Result<Vec<u8>> {
@@ -87,6 +96,13 @@ fn decompress(compressed: &[u8]) -> io::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn any_bytes_fit_the_buffer(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..20_000)) {
+            proptest::prop_assert_eq!(decompress(&compress(&bytes)?[1..])?, bytes);
+        }
+    }
 
     #[test]
     fn values_and_the_blocks_part_come_back() {
