@@ -6,7 +6,7 @@ systemctl stop etcd-hosts@main.service 2>/dev/null
 systemctl disable --now --quiet etcd-main.service 2>/dev/null
 systemctl disable --now --quiet etcd-reconnect@main.service 2>/dev/null && userdel etcd_reconnect
 rm -rf /etc/systemd/system/etcd-reconnect@main.service /etc/etcd-reconnect
-rm -rf /etc/systemd/system/etcd-main.service /etc/etcd /var/lib/etcd /tmp/install-member
+rm -rf /etc/systemd/system/etcd-main.service /etc/etcd /var/lib/etcd /var/lib/etcd-members /tmp/install-member
 # The next provider must not find the units of this one, or the results that it keeps in /run.
 rm -rf /etc/systemd/system/etcd-hosts@main.* /run/terraform-provider-etcd.*
 if [ -n "$user" ]; then userdel "$user"; fi

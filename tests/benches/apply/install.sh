@@ -4,10 +4,10 @@ set -eu
 umask 077
 useradd --system --user-group --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin "$user"
 printf '%s\n' "$hosts_block" >>/etc/hosts
-(umask 022; mkdir -p /etc/etcd /var/lib/etcd)
+(umask 022; mkdir -p /etc/etcd /var/lib/etcd-members)
 printf '%s' "$files" | base64 -d | tar -C / -xpf -
-mkdir /var/lib/etcd/main
-chown "$user:$user" /var/lib/etcd/main
+mkdir /var/lib/etcd-members/main
+chown "$user:$user" /var/lib/etcd-members/main
 cp /etc/etcd/main/token /etc/etcd/main/founding-permit
 systemctl daemon-reload
 systemctl --quiet enable etcd-main.service 2>/dev/null

@@ -4,6 +4,7 @@
 //!
 //!     cargo bench --features acceptance --bench apply
 
+mod ansible;
 mod keys;
 #[path = "../memory.rs"]
 mod memory;
@@ -54,9 +55,15 @@ struct Arguments {
     /// Measure plans without changes in place of that, for these numbers of clusters of three.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["hosts", "at_most"])]
     plans: Vec<usize>,
-    /// Measure many keys in place of that, beside `terraform_data`.
-    #[arg(long, conflicts_with_all = ["hosts", "at_most", "plans"])]
-    keys: bool,
+    /// Measure these cases of many keys or users in place of that.
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["hosts", "at_most", "plans"])]
+    keys: Vec<keys::Case>,
+    /// The program of the provider Ferlab-Ste-Justine/etcd, which then writes the same keys.
+    #[arg(long, requires = "keys")]
+    peer: Option<PathBuf>,
+    /// Measure a bootstrap and a run without changes in place of that, beside this copy of githubixx/ansible-role-etcd.
+    #[arg(long, conflicts_with_all = ["hosts", "at_most", "plans", "keys"])]
+    ansible_role: Option<PathBuf>,
     /// Cargo gives this to every benchmark.
     #[arg(long, hide = true)]
     bench: bool,
@@ -65,12 +72,16 @@ struct Arguments {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     ensure!(arguments.rounds > 0, "--rounds: at least one is needed");
-    build_root(System::default()).context("building the lab's root, which needs root's rights")?;
+    let system = if arguments.ansible_role.is_some() { ansible::SYSTEM } else { System::default() };
+    build_root(system).context("building the lab's root, which needs root's rights")?;
     offline::confine_if_permitted(|| measure(&arguments))
 }
 
 fn measure(arguments: &Arguments) -> Result<()> {
-    if arguments.keys {
+    if let Some(role) = &arguments.ansible_role {
+        return ansible::measure(arguments, role);
+    }
+    if !arguments.keys.is_empty() {
         return keys::measure(arguments);
     }
     if !arguments.plans.is_empty() {

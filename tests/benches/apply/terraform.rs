@@ -22,21 +22,11 @@ pub(crate) struct Terraform<'a> {
 impl<'a> Terraform<'a> {
     /// A fresh directory with `configuration` as its `main.tf`, and `provider` in a filesystem mirror beside it.
     pub(crate) fn new(lab: &'a Lab, minor: &str, provider: &Path, configuration: &str) -> Result<Self> {
-        let provider = provider.canonicalize().with_context(|| format!("--provider {}", provider.display()))?;
         let program = cache_dir().join("terraform").join(minor).join("terraform");
         ensure!(program.exists(), "there is no {}: run tests/setup", program.display());
         let terraform = Self { lab, program, dir: tempfile::Builder::new().prefix("benchmark-").tempdir()? };
         let mirror = terraform.dir.path().join("mirror");
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
-        let package = mirror
-            .join(format!("registry.terraform.io/crossnet/etcd/{}/linux_{architecture}", env!("CARGO_PKG_VERSION")));
-        fs::create_dir_all(&package)?;
-        let name = format!("terraform-provider-etcd_v{}", env!("CARGO_PKG_VERSION"));
-        std::os::unix::fs::symlink(provider, package.join(name))?;
+        terraform.install_provider("crossnet", provider)?;
         let settings = format!(
             "disable_checkpoint = true\nprovider_installation {{\n  filesystem_mirror {{\n    path = {:?}\n  }}\n}}\n",
             mirror.display().to_string()
@@ -45,6 +35,23 @@ impl<'a> Terraform<'a> {
         fs::create_dir(terraform.work_dir())?;
         terraform.write_file("main.tf", configuration)?;
         Ok(terraform)
+    }
+
+    /// Puts a program into the mirror, as the provider `<namespace>/etcd`.
+    pub(crate) fn install_provider(&self, namespace: &str, program: &Path) -> Result<()> {
+        let program = program.canonicalize().with_context(|| format!("the provider {}", program.display()))?;
+        let architecture = match std::env::consts::ARCH {
+            "x86_64" => "amd64",
+            "aarch64" => "arm64",
+            other => other,
+        };
+        let package = self.dir.path().join(format!(
+            "mirror/registry.terraform.io/{namespace}/etcd/{}/linux_{architecture}",
+            env!("CARGO_PKG_VERSION")
+        ));
+        fs::create_dir_all(&package)?;
+        let name = format!("terraform-provider-etcd_v{}", env!("CARGO_PKG_VERSION"));
+        Ok(std::os::unix::fs::symlink(program, package.join(name))?)
     }
 
     /// Gives the configuration its variables and runs `terraform init`.
@@ -83,6 +90,10 @@ impl<'a> Terraform<'a> {
     pub(crate) fn copy_state_from(&self, other: &Self) -> Result<()> {
         let [from, to] = [other, self].map(|one| one.work_dir().join("terraform.tfstate"));
         Ok(fs::copy(from, to).map(drop)?)
+    }
+
+    pub(crate) fn state_bytes(&self) -> Result<u64> {
+        Ok(fs::metadata(self.work_dir().join("terraform.tfstate"))?.len())
     }
 
     /// Deletes the state, after the servers were cleaned up outside Terraform.
