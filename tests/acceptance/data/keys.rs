@@ -3,8 +3,10 @@
 mod bytes;
 mod delete_watch;
 mod deletes;
+mod failover;
 mod harmless_edits;
 mod logins;
+mod ordinary;
 mod other_keys;
 mod owners;
 mod prefix;
