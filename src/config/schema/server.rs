@@ -46,7 +46,8 @@ attributes! {
         pub client_port: u16 [default(DEFAULT_CLIENT_PORT)],
         /// The ID of the server's instance or boot disk, such as `aws_instance.this.id`. A changed ID means that the
         /// machine is new: the same apply pins its host key and brings its member back. A cluster refuses a plan
-        /// that changes so many of these IDs at once that the remaining servers are not a quorum.
+        /// that changes so many of these IDs at once that the remaining servers are not a quorum, unless it has
+        /// `deletion_protection = false`.
         instance_id: String,
         /// SSH settings for this server that override the provider's `ssh`.
         pub ssh: Option<SshOverrides>,

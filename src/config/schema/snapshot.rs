@@ -65,8 +65,8 @@ attributes! {
         /// When the snapshot was taken, in RFC 3339 format.
         taken_at: String [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
-            (TIMEOUTS.create(), "How long a snapshot may take. Default: `1h`."),
-            (TIMEOUTS.update(), "How long a new snapshot may take in an update. Default: `1h`."),
+            (TIMEOUTS.create(), "How long a snapshot may take. Default: `1h` without progress."),
+            (TIMEOUTS.update(), "How long a new snapshot may take in an update. Default: `1h` without progress."),
         ]))],
     }
 }

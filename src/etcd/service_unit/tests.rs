@@ -266,7 +266,7 @@ fn the_hosts_file_has_the_peer_names_before_each_start() {
     let (hosts, copy) = (machine.root.path().join("hosts"), machine.layout.etc_dir().as_str().to_owned() + "/hosts");
     let read = || fs::read_to_string(&hosts).unwrap();
     machine.create_wal_file();
-    // A member of an earlier version has no copy: nothing is changed.
+    // Without a copy, nothing is changed.
     fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
     machine.start_member().unwrap();
     assert_eq!(read(), "127.0.0.1 localhost\n");

@@ -1,5 +1,5 @@
-# Has the cluster's names kept in /etc/hosts, also at boot. Given: names (the unit that waits for changes of that file), copy, block. A server that was given
-# its view by an earlier version has no copy of it yet.
+# Has the cluster's names kept in /etc/hosts, also at boot. Given: names (the unit that waits for changes of that file), copy, block. A server may have
+# its view without a copy of it.
 if [ ! -s "$copy" ]; then
   write_text "$copy" "${block%"
 "}"

@@ -109,6 +109,8 @@ fn time_role(lab: &Lab, arguments: &Arguments, role: &Path, download: &Download)
         "etcd_ca_conf_directory": work.path(),
         "etcd_interface": "eth1",
         "etcd_version": arguments.etcd,
+        // The lab has mounted the default directory read-only.
+        "etcd_download_dir": "/opt/etcd-download",
         "etcd_download_url": download.url,
         "etcd_download_url_checksum": format!("sha256:{}", download.sha256),
     });

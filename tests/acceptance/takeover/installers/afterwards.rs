@@ -109,3 +109,22 @@ fn plans_report_closed_directories_and_newly_exposed_ports() -> Result<()> {
         .expect_warning("plain-port-opens", &["a1 (203.0.113.11, port 2380)", "private tunnel"])
         .map(drop)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_advised_rotation_separates_a_shared_ca() -> Result<()> {
+    let lab = lab_with_member_and_client("adopted-shared")?;
+    let mut user = AdoptingUser::with_installed_cluster(&lab, &ETCDADM, &ONE_HOST)?;
+    user.plan_until_accepted()?;
+    user.adopt()?;
+    let terraform = &user.terraform;
+    terraform.run_with_codes("plan", &[])?.expect_warning("authority-shared", &["`tls.ca_rotation` to a new value"])?;
+    for step in 1..=3 {
+        let tls = format!("{{ ca_rotation = \"step-{step}\" }}");
+        terraform.write_file("main.tf", &user.configuration.clone().with_cluster("tls", tls).render())?;
+        terraform.apply()?;
+    }
+    let plan = terraform.run_with_codes("plan", &["-detailed-exitcode"])?.expect_success()?;
+    ensure!(!plan.warning_codes.contains("authority-shared"), "{plan}");
+    Ok(())
+}
