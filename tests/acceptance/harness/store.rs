@@ -1,7 +1,7 @@
 //! A real S3 server on the controller, with the bucket `backups`. `store.py` adds its faults.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -29,15 +29,33 @@ pub(crate) struct S3Server {
 
 impl S3Server {
     pub(crate) fn start(lab: &Lab) -> Result<Self> {
+        let dir = tempfile::tempdir()?;
+        let key = KeyPair::generate()?;
+        let certificate = CertificateParams::new(vec![lab.controller_address().to_string()])?.self_signed(&key)?;
+        fs::write(dir.path().join("server.crt"), certificate.pem())?;
+        fs::write(dir.path().join("server.key"), key.serialize_pem())?;
+        Self::start_in(lab, dir)
+    }
+
+    /// Copies the server's certificate, its key and its objects into `kept`.
+    pub(crate) fn save(&self, kept: &Path) -> Result<()> {
+        fs::create_dir_all(kept)?;
+        copy_kept_files(self.dir.path(), kept)
+    }
+
+    /// Starts a server with what [`Self::save`] has kept.
+    pub(crate) fn start_from(lab: &Lab, kept: &Path) -> Result<Self> {
+        let dir = tempfile::tempdir()?;
+        copy_kept_files(kept, dir.path())?;
+        Self::start_in(lab, dir)
+    }
+
+    fn start_in(lab: &Lab, dir: TempDir) -> Result<Self> {
         let program = cache_dir().join("versitygw/versitygw");
         ensure!(program.exists(), "{} is missing: tests/setup makes it", program.display());
-        let dir = tempfile::tempdir()?;
         let address = lab.controller_address().to_string();
-        let key = KeyPair::generate()?;
-        let certificate = CertificateParams::new(vec![address.clone()])?.self_signed(&key)?.pem();
         let file = |name: &str| dir.path().join(name);
-        fs::write(file("server.crt"), &certificate)?;
-        fs::write(file("server.key"), key.serialize_pem())?;
+        let certificate = fs::read_to_string(file("server.crt"))?;
         fs::write(file("fault"), "")?;
         fs::create_dir_all(file("data/backups"))?;
         let (mut server, mut front) =
@@ -98,6 +116,16 @@ impl S3Server {
         names.sort();
         names
     }
+}
+
+fn copy_kept_files(from: &Path, to: &Path) -> Result<()> {
+    let copied = Command::new("cp")
+        .current_dir(from)
+        .args(["-r", "--parents", "server.crt", "server.key", "data/backups"])
+        .arg(to)
+        .status()?;
+    ensure!(copied.success(), "the store's files were not copied from {}", from.display());
+    Ok(())
 }
 
 /// The credential arguments of a member's `s3`, with `key` as the secret key.

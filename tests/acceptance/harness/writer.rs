@@ -46,6 +46,9 @@ pub(crate) struct Writer {
     acknowledged_count: Arc<AtomicU64>,
 }
 
+/// Makes a client from a lab's prefix and a host.
+type NewClient = fn(&str, &str) -> MemberClient;
+
 enum WriterCommand {
     AddHost(String),
     RemoveHost(String),
@@ -56,6 +59,15 @@ impl Writer {
     /// Starts writing through the members on `hosts`, those of the cluster `main`. Returns when the first write was
     /// acknowledged.
     pub(crate) fn start(lab: &Lab, hosts: &[&str]) -> Result<Self> {
+        Self::start_with_clients(lab, hosts, MemberClient::new)
+    }
+
+    /// Like [`Self::start`], as etcd's user root, for a cluster with RBAC.
+    pub(crate) fn start_as_root(lab: &Lab, hosts: &[&str]) -> Result<Self> {
+        Self::start_with_clients(lab, hosts, |prefix, host| MemberClient::new(prefix, host).with_root_certificate())
+    }
+
+    fn start_with_clients(lab: &Lab, hosts: &[&str], new_client: NewClient) -> Result<Self> {
         let (commands, taken) = mpsc::unbounded_channel();
         let acknowledged_count = Arc::new(AtomicU64::new(0));
         let (prefix, count) = (lab.prefix().to_owned(), Arc::clone(&acknowledged_count));
@@ -63,7 +75,7 @@ impl Writer {
             let lab = Lab::attach(&prefix)?;
             lab.enter_controller()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(run_writer(&prefix, taken, count))
+            runtime.block_on(run_writer(&prefix, taken, count, new_client))
         });
         let writer = Self { commands, thread, acknowledged_count };
         hosts.iter().for_each(|host| writer.add_host(host));
@@ -104,6 +116,7 @@ async fn run_writer(
     prefix: &str,
     mut orders: mpsc::UnboundedReceiver<WriterCommand>,
     count: Arc<AtomicU64>,
+    new_client: NewClient,
 ) -> Result<WriteReport> {
     let started_at = Instant::now();
     // One of its own for each writer: a lab may see several.
@@ -120,7 +133,7 @@ async fn run_writer(
             WriterCommand::AddHost(host) => {
                 let (alive, watched) = watch::channel(false);
                 let stream = WriteStream {
-                    client: MemberClient::new(prefix, &host),
+                    client: new_client(prefix, &host),
                     key_prefix: keys.clone(),
                     next_key_number: Arc::clone(&number),
                     acknowledged_count: Arc::clone(&count),
@@ -142,14 +155,14 @@ async fn run_writer(
     }
     let mut read = BTreeMap::new();
     for host in streams.keys() {
-        read.insert(host.clone(), read_back(prefix, host, &keys).await);
+        read.insert(host.clone(), read_back(new_client(prefix, host), host, &keys).await);
     }
-    build_report(writes, lasted, read)
+    let failed_count = number.load(Ordering::Relaxed) - writes.len() as u64;
+    Ok(WriteReport { failed_count, ..build_report(writes, lasted, read)? })
 }
 
 /// The numbers of the keys with the prefix `keys` that the member on `host` has.
-async fn read_back(prefix: &str, host: &str, keys: &str) -> Result<std::collections::BTreeSet<u64>> {
-    let mut client = MemberClient::new(prefix, host);
+async fn read_back(mut client: MemberClient, host: &str, keys: &str) -> Result<std::collections::BTreeSet<u64>> {
     let mut last = None;
     for _ in 0..MAX_READ_ATTEMPTS {
         match client.key_numbers(keys, PAGE_READ_TIMEOUT).await {

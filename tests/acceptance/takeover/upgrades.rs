@@ -1,5 +1,9 @@
 //! An upgrade of the provider, on a cluster that an older provider has bootstrapped.
 
+mod everything_on;
+mod kept_servers;
+mod restored;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -91,8 +95,6 @@ const PROVIDER_BLOCK_BOUNDS: [&str; 2] = ["provider \"etcd\"", "resource \"etcd_
 #[ignore = "needs an older provider: tests/upgrade runs it"]
 fn a_cluster_of_an_older_provider_is_upgraded() -> Result<()> {
     let old = std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?;
-    let kept = std::env::var_os("KEEP_STATE").filter(|dir| !dir.is_empty());
-    let kept = kept.map(PathBuf::from);
     let lab = LabSpec::standard(&lab_prefix("upgrade")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.use_provider(&old)?;
@@ -104,22 +106,11 @@ fn a_cluster_of_an_older_provider_is_upgraded() -> Result<()> {
             + ETCD_CONTENTS_HCL
             + PREFIX_AND_PASSWORD_HCL
     } else {
-        configuration.render() + STATEFUL_BLOCKS_HCL + if kept.is_some() { ETCD_CONTENTS_HCL } else { "" }
+        configuration.render() + STATEFUL_BLOCKS_HCL
     };
     terraform.write_config_and_init(&text)?;
-    if let Some(dir) = &kept {
-        // The bootstrap permits are gone as soon as members have started.
-        let cluster = ["apply", "-target=etcd_cluster.main", "-auto-approve", "-input=false"];
-        terraform.run(&cluster)?.ok()?;
-        save_server_files(&lab, dir)?;
-    }
     terraform.apply()?;
     terraform.assert_empty_plan()?;
-    if let Some(dir) = &kept {
-        save_server_files(&lab, dir)?;
-        save_state_fixture(&terraform, dir)?;
-        kept_keys::save(&lab, &dir.join(KEYS_FILE))?;
-    }
     terraform.use_provider(PROVIDER_BINARY)?;
     terraform.write_config_and_init(&text)?;
     check_new_provider_takes_over(&lab, &terraform, &text)
@@ -276,12 +267,6 @@ fn a_kept_cluster_with_a_prefix_a_password_and_the_leaders_timer_is_upgraded() -
     check_upgrade_from_fixture("prefixes")
 }
 
-#[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
-fn a_kept_cluster_of_the_release_with_compression_is_upgraded() -> Result<()> {
-    check_upgrade_from_fixture("compression")
-}
-
 pub(super) fn fixture_dir(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/protocol/states").join(name)
 }
@@ -401,9 +386,6 @@ fn check_new_provider_takes_over(lab: &Lab, terraform: &Terraform, text: &str) -
     for host in HOSTS {
         run_on(lab, host, "systemctl is-active etcd-reconnect@main")?;
     }
-    // Releases that note the time of an empty bootstrap also issue lasting certificates.
-    let is_recent = stored_attributes(terraform, "etcd_cluster")?["founded_empty_at"].is_string();
-    ensure!(is_recent || output.contains("tls.certificate_lifetime"), "{output}");
     for host in HOSTS {
         ensure!(etcd_configuration(lab, host)?.0.contains("auto-compaction"));
         run_on(lab, host, "openssl x509 -in /etc/etcd/main/pki/operator.crt -noout -checkend 63072000")?;

@@ -39,6 +39,8 @@ pub(crate) struct MemberWrites {
 pub(crate) struct WriteReport {
     /// How many writes were acknowledged.
     pub acknowledged_count: usize,
+    /// How many writes were sent, and not acknowledged.
+    pub failed_count: u64,
     /// The numbers of the acknowledged keys that were not read back, by the host of the member that lacks them.
     pub lost_by_host: BTreeMap<String, Vec<u64>>,
     /// The longest time in which no member acknowledged a write: the cluster's own pause. The time to the writer's end
@@ -89,6 +91,7 @@ pub(super) fn build_report(
     });
     Ok(WriteReport {
         acknowledged_count: writes.len(),
+        failed_count: 0,
         lost_by_host,
         longest_pause: longest_pause(&times),
         writes_by_host: through.collect(),

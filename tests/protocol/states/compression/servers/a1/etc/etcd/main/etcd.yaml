@@ -5,9 +5,9 @@ listen-peer-urls: "https://0.0.0.0:2380"
 listen-client-urls: "https://0.0.0.0:2379"
 initial-advertise-peer-urls: "https://a1.main.etcd.internal:2380"
 advertise-client-urls: "https://a1.main.etcd.internal:2379"
-initial-cluster: "a1=https://10.0.0.11:2380,b1=https://203.0.113.21:2380,c1=https://203.0.113.30:2380"
+initial-cluster: "a1=https://10.0.0.11:2380,b1=https://127.0.0.1:2390,c1=https://203.0.113.30:2380"
 initial-cluster-state: "existing"
-initial-cluster-token: "e92ce69dcbd75fc9f930b267fd36adf9"
+initial-cluster-token: "b0d614a960d7e82890fb687e5192930c"
 heartbeat-interval: 100
 election-timeout: 1000
 peer-transport-security:
@@ -22,6 +22,11 @@ client-transport-security:
   key-file: "/etc/etcd/main/pki/server.key"
   trusted-ca-file: "/etc/etcd/main/pki/client-ca.crt"
   client-cert-auth: true
+ClientTLSInfo:
+  CRLFile: "/etc/etcd/main/pki/revoked.crl"
+PeerTLSInfo:
+  CRLFile: "/etc/etcd/main/pki/revoked.crl"
 feature-gates: "CompactHashCheck=true,InitialCorruptCheck=true"
 auto-compaction-mode: "periodic"
 auto-compaction-retention: "8h"
+listen-metrics-urls: "http://10.0.0.11:2381"

@@ -5,9 +5,9 @@ listen-peer-urls: "https://0.0.0.0:2380"
 listen-client-urls: "https://0.0.0.0:2379"
 initial-advertise-peer-urls: "https://c1.main.etcd.internal:2380"
 advertise-client-urls: "https://c1.main.etcd.internal:2379"
-initial-cluster: "a1=https://a1.main.etcd.internal:2380,b1=https://b1.main.etcd.internal:2380,c1=https://c1.main.etcd.internal:2380"
+initial-cluster: "a1=https://a1.main.etcd.internal:2380,b1=https://b1.main.etcd.internal:2390,c1=https://c1.main.etcd.internal:2380"
 initial-cluster-state: "new"
-initial-cluster-token: "e92ce69dcbd75fc9f930b267fd36adf9"
+initial-cluster-token: "b0d614a960d7e82890fb687e5192930c"
 heartbeat-interval: 100
 election-timeout: 1000
 peer-transport-security:
@@ -25,3 +25,4 @@ client-transport-security:
 feature-gates: "CompactHashCheck=true,InitialCorruptCheck=true"
 auto-compaction-mode: "periodic"
 auto-compaction-retention: "8h"
+listen-metrics-urls: "http://192.168.7.31:2381"
