@@ -91,6 +91,18 @@ jobs:
           persist-credentials: false
       - run: sudo env "PATH=$PATH" "HOME=$HOME" ACCEPTANCE_ETCD_VERSION=${{ matrix.version }} ${{ matrix.tests }}
 
+  upgrade:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+          fetch-depth: 0
+      # Root builds the release from this clone's history.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" git config --global --add safe.directory '*'
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/upgrade 9f6af53a
+
   same-bytes:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
