@@ -3,6 +3,7 @@
 
 use terraform_provider_etcd::plugin::block::DynResource;
 use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
+use terraform_provider_etcd::plugin::private_state_format;
 use terraform_provider_etcd::plugin::proto::tfplugin6::{
     self as pb, apply_resource_change, configure_provider, generate_resource_config, get_provider_schema,
     import_resource_state, plan_resource_change, read_resource, upgrade_resource_state,
@@ -208,9 +209,9 @@ async fn the_lifecycle_works_with_and_without_write_only_support() {
         assert_eq!(terraform.state.entry("seen"), &"main with 2".into());
         terraform.assert_empty_plan(&second).await;
 
-        let own = terraform.private_state.split(|byte| *byte == b'\n').next_back().unwrap().to_vec();
+        let (remembered, own) = private_state_format::decode(&terraform.private_state);
         assert_eq!(own, b"cru");
-        let back = [&terraform.private_state[..terraform.private_state.len() - 3], b"cr"].concat();
+        let back = private_state_format::encode(&remembered, b"cr");
         let mut terraform =
             SimulatedTerraform { private_state: back.into(), ..terraform.with_new_provider_process().await };
         terraform.destroy().await;
