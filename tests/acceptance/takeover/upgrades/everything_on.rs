@@ -16,7 +16,7 @@ use crate::disasters::rollback::rollback_hcl;
 use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
 use crate::harness::observe::{
-    assert_no_leftovers, assert_one_cluster, eventually, member_start_times, run_etcdctl, run_on,
+    assert_no_leftovers, assert_one_cluster, eventually, member_start_times, move_leader_to, run_etcdctl, run_on,
 };
 use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, credentials_hcl, generate_age_key};
 use crate::harness::terraform::{PROVIDER_BINARY, Terraform};
@@ -27,10 +27,17 @@ use crate::networks::outbound::{outbound_only_host, relay_host};
 
 const HOME: &str = "b1";
 const SNAPSHOT_DIR: &str = "var/lib/etcd-snapshots/main";
+/// These certificates last long enough for a fixture.
 const MORE_BLOCKS_HCL: &str = r#"
+resource "etcd_client_certificate" "trusted" {
+  cluster     = etcd_cluster.main
+  common_name = "guest"
+  lifetime    = "3600d"
+}
 resource "etcd_client_certificate" "stolen" {
   cluster     = etcd_cluster.main
   common_name = "guest"
+  lifetime    = "3600d"
 }
 resource "etcd_auth" "main" {
   cluster    = etcd_cluster.main
@@ -123,7 +130,7 @@ impl<'a> Deployment<'a> {
             (member_start_times(lab, &HOSTS)?, keys_and_auth_revision(lab)?) == before,
             "a restart or a write: {output}"
         );
-        ensure!(self.admits("app")? && !self.admits("stolen")?);
+        ensure!(self.admits("trusted")? && !self.admits("stolen")?);
 
         run_etcdctl(lab, "a1", "put /app/later unwanted")?;
         let new_copy = take_and_copy_snapshot(lab)? + ".gz.age";
@@ -133,7 +140,7 @@ impl<'a> Deployment<'a> {
         terraform.converge(&self.text(&[("tls", &tls), ("recovery", &rollback_hcl(terraform, &old_copy, &[])?)])?)?;
         let as_guest = "--user guest:kept-password get --print-value-only --prefix /app/";
         ensure!(run_etcdctl(lab, HOME, as_guest)? == "5432\nhello\ngr\u{fc}\u{df}e");
-        ensure!(self.admits("app")? && !self.admits("stolen")?);
+        ensure!(self.admits("trusted")? && !self.admits("stolen")?);
         terraform.destroy()?;
         // The home ends its links only after Terraform has left.
         eventually("the servers are cleared", || assert_no_leftovers(lab).map(|()| true))
@@ -175,7 +182,7 @@ fn check_upgrade_from_fixture(name: &str) -> Result<()> {
     kept_servers::restore(&lab, &fixture, &fs::read(newest.context("no snapshot")?)?)?;
     eventually("the members are one cluster", || Ok(assert_one_cluster(&lab, &HOSTS).is_ok()))?;
     // The timer would move the leader at some moment, which fails the writes in flight.
-    crate::harness::observe::move_leader_to(&lab, &HOSTS, "a1")?;
+    move_leader_to(&lab, &HOSTS, "a1")?;
     run_on(&lab, "a1", "systemctl is-active etcd-leader@main.timer etcd-snapshot@main.timer")?;
     deployment.check_upgrade()
 }

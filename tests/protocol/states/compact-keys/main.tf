@@ -28,7 +28,7 @@ resource "etcd_server" "c1" {
 resource "etcd_cluster" "main" {
   leader_networks = ["A"]
   name = "main"
-  tls = { revoked = ["-----BEGIN CERTIFICATE-----\nMIIBpjCCAUugAwIBAgIURb1GhI7W19qivYFECvm2gI9bduYwCgYIKoZIzj0EAwIw\nHjEcMBoGA1UEAwwTZXRjZCBtYWluIGNsaWVudCBDQTAeFw0yNzAxMDUxMjEwNDVa\nFw0zNzAxMDIxMzEwMzNaMBAxDjAMBgNVBAMMBWd1ZXN0MFkwEwYHKoZIzj0CAQYI\nKoZIzj0DAQcDQgAE0kr67oj01p2sM3/t7KjsJPoDDPbGfUhI4jBcE9EY1y/JJKTv\nXX3/Y920sDFg/+T24Nu2Ldu2grKBJULe9sMMeaN1MHMwHwYDVR0jBBgwFoAU6GIe\nD0yCYPrzC2GlpxkuxRdwYOYwDgYDVR0PAQH/BAQDAgeAMBMGA1UdJQQMMAoGCCsG\nAQUFBwMCMB0GA1UdDgQWBBRrBuW7l5mbXMbqp9JZg6e4nGg4MzAMBgNVHRMBAf8E\nAjAAMAoGCCqGSM49BAMCA0kAMEYCIQDTFxCWuxJXiX4Z549qpzmGJ1lYmZ8E0tHz\nofWvPjC1YAIhAOL+DXR6PLKy/vh1CQkBsNyiz9ThQKUG2xSK17vdy9Zk\n-----END CERTIFICATE-----\n"] }
+  tls = { revoked = ["-----BEGIN CERTIFICATE-----\nMIIBpTCCAUugAwIBAgIUHGM8CAnAPoA1C1wcpgiMJsu5Rs8wCgYIKoZIzj0EAwIw\nHjEcMBoGA1UEAwwTZXRjZCBtYWluIGNsaWVudCBDQTAeFw0yNzAxMDUxMjMzMDha\nFw0zNjExMTMxMzMzMDhaMBAxDjAMBgNVBAMMBWd1ZXN0MFkwEwYHKoZIzj0CAQYI\nKoZIzj0DAQcDQgAEUbtAQIdcpa84kTzqex3iK+JYM82NyNXW4GG3YB/EUpZYjI4j\n+TBXBlBN5nCeQgeOKIATtaMNi2rp5TCBJPLD0qN1MHMwHwYDVR0jBBgwFoAUzFu2\nozODLuYWBXmjMmLtPURLpyEwDgYDVR0PAQH/BAQDAgeAMBMGA1UdJQQMMAoGCCsG\nAQUFBwMCMB0GA1UdDgQWBBQgP8rQsZMr7k9K5UmwYBS0QxzN6jAMBgNVHRMBAf8E\nAjAAMAoGCCqGSM49BAMCA0gAMEUCIQDxV2tdtcC6KJ4mCKI2UcLY1FP1eVFVHZxR\nr3HTtQ7gLAIgGRLIvFUovN1VihudfPlvI13z7stt5uKQiSGhRlQsabM=\n-----END CERTIFICATE-----\n"] }
   servers = { a1 = etcd_server.a1, b1 = etcd_server.b1, c1 = etcd_server.c1 }
 }
 resource "etcd_member" "this" {
@@ -37,7 +37,7 @@ resource "etcd_member" "this" {
   server = each.key
   binary = { host_path = "/opt/etcd/3.6.16" }
   metrics = { listen = "private" }
-  snapshots = { schedule = "2099-01-01", s3 = { endpoint = "https://203.0.113.100:9000", ca_certificate = "-----BEGIN CERTIFICATE-----\nMIIBlzCCARygAwIBAgIUYPemSvSQ0IX3j1ovqgJ2B4JgPxkwCgYIKoZIzj0EAwMw\nITEfMB0GA1UEAwwWcmNnZW4gc2VsZiBzaWduZWQgY2VydDAgFw03NTAxMDEwMDAw\nMDBaGA80MDk2MDEwMTAwMDAwMFowITEfMB0GA1UEAwwWcmNnZW4gc2VsZiBzaWdu\nZWQgY2VydDB2MBAGByqGSM49AgEGBSuBBAAiA2IABCRKiYkK8tR3TQxYP+18ciYk\nz/yGIIziF2Px0QTjW8svLrewRoa7S/iuXPD8l9Tl++dIbMY2YmujTj+7lRPPDJKi\nClIBw9IZSnaqsDV8cKq6Vo/6mQzkC6cZK8+hwAMVO6MTMBEwDwYDVR0RBAgwBocE\nywBxZDAKBggqhkjOPQQDAwNpADBmAjEAjztKy5bA9jVayK6+f0n0L09v6JZqMJWp\nWFAviqgk4HDCByNZ0t1IFII9iHAzsfAzAjEAurgssG4wAHLqu+7nH2t0EtSEO88v\nP0T64EaQoejx9z3P3wB9hht/JPVmPQRFTT8h\n-----END CERTIFICATE-----\n", bucket = "backups", access_key = "store-id", secret_key_wo = "a-key/of+the-store", keep = 5, compress = true, age_recipients = ["age1zktauve54u8x5u7thyr96vy9funjdzehnjwgcv4v05fqnz38qatqz8skxs"] } }
+  snapshots = { schedule = "2099-01-01", s3 = { endpoint = "https://203.0.113.100:9000", ca_certificate = "-----BEGIN CERTIFICATE-----\nMIIBljCCARygAwIBAgIUaj2NPYwU63wXjHi6/phHAOSmhI0wCgYIKoZIzj0EAwMw\nITEfMB0GA1UEAwwWcmNnZW4gc2VsZiBzaWduZWQgY2VydDAgFw03NTAxMDEwMDAw\nMDBaGA80MDk2MDEwMTAwMDAwMFowITEfMB0GA1UEAwwWcmNnZW4gc2VsZiBzaWdu\nZWQgY2VydDB2MBAGByqGSM49AgEGBSuBBAAiA2IABAZYv9eFIRNcS3MF/7zmeSW8\nI8qFmWYTsr8HZWmnQYNCfQeYd73ZiVm4JZ1ZRonnSVcjmYX4A440i6IfAw79Dskw\nLC4z8Lj9uEqGc6GOlqBjTYf9cqMA6ZGKh9Q+ZEipv6MTMBEwDwYDVR0RBAgwBocE\nywBxZDAKBggqhkjOPQQDAwNoADBlAjEA9B+tfrCZwVqp3iEMfNIbR7Xbbtexvhs4\nsl4O85XZijg2T6y8GDZVeAfTo+tWOdKkAjBFJcN2ej/5tY48wl0cFIPRfSwFu621\n371iE40nzClk23XAJd1AXxR6kIFs0vnFlro=\n-----END CERTIFICATE-----\n", bucket = "backups", access_key = "store-id", secret_key_wo = "a-key/of+the-store", keep = 5, compress = true, age_recipients = ["age1vfyh3yzydh2ck6yzlv4j3ma9mh86wswhkraltuqjud4qajjxssgqhcj6m8"] } }
   version = "3.6.16"
 }
 
@@ -78,9 +78,15 @@ resource "etcd_user" "guest" {
   password_wo_version = 1
 }
 
+resource "etcd_client_certificate" "trusted" {
+  cluster     = etcd_cluster.main
+  common_name = "guest"
+  lifetime    = "3600d"
+}
 resource "etcd_client_certificate" "stolen" {
   cluster     = etcd_cluster.main
   common_name = "guest"
+  lifetime    = "3600d"
 }
 resource "etcd_auth" "main" {
   cluster    = etcd_cluster.main

@@ -28,7 +28,7 @@ resource "etcd_server" "c1" {
 resource "etcd_cluster" "main" {
   leader_networks = ["A"]
   name = "main"
-  tls = { revoked = ["-----BEGIN CERTIFICATE-----\nMIIBpjCCAUugAwIBAgIUb2tMOrTrCJd/7E6QuIbODqDGUZswCgYIKoZIzj0EAwIw\nHjEcMBoGA1UEAwwTZXRjZCBtYWluIGNsaWVudCBDQTAeFw0yNzAxMDUxMjEwNTNa\nFw0yODAxMDUxMzEwNTNaMBAxDjAMBgNVBAMMBWd1ZXN0MFkwEwYHKoZIzj0CAQYI\nKoZIzj0DAQcDQgAEAUPMVzaoOskm4EeJY/k6q6D9t40owgWlfz27DMdiQ0z8ODaH\nlBv5gHkatwuUNEkX7DtMzxr7Go+i0u0ChB6GH6N1MHMwHwYDVR0jBBgwFoAUwly8\n2ffQ1IdkbmYn2wktdVCJB6gwDgYDVR0PAQH/BAQDAgeAMBMGA1UdJQQMMAoGCCsG\nAQUFBwMCMB0GA1UdDgQWBBT+UD+Hgqizty0uPw6AJYk/E6CvfTAMBgNVHRMBAf8E\nAjAAMAoGCCqGSM49BAMCA0kAMEYCIQDlgfOOBPARNFxBSYuAbczlxbWaVV4T0UII\n2q1tgB6WvwIhAMkynWGws9h2dqpOonXWlarlA94g1WzGtD+kTS90U3IU\n-----END CERTIFICATE-----\n"] }
+  tls = { revoked = ["-----BEGIN CERTIFICATE-----\nMIIBpjCCAUugAwIBAgIUHb5zXxcPouPtLbi7jxQPVeLJxQ0wCgYIKoZIzj0EAwIw\nHjEcMBoGA1UEAwwTZXRjZCBtYWluIGNsaWVudCBDQTAeFw0yNzAxMDUxMjI5MzZa\nFw0zNjExMTMxMzI5MzZaMBAxDjAMBgNVBAMMBWd1ZXN0MFkwEwYHKoZIzj0CAQYI\nKoZIzj0DAQcDQgAEPpeZnTdmoWl6Ul6pyTNpnZM2Zsr02XzxRdtBhtlNv6iZVgG9\nJkIo3s24OmQPsCu/bgdNsjm567wWFiJ86d3DvKN1MHMwHwYDVR0jBBgwFoAUsG6i\n5UOUKfmq1SKkNQA50sxCtlowDgYDVR0PAQH/BAQDAgeAMBMGA1UdJQQMMAoGCCsG\nAQUFBwMCMB0GA1UdDgQWBBSBFAcjXxqaMGCo+1/GtannMF5pVDAMBgNVHRMBAf8E\nAjAAMAoGCCqGSM49BAMCA0kAMEYCIQDrZzOEcX9gsDx1PANd6lUcu0ayqIMQM+LJ\nBzH+LdLwXAIhAKbCeIyduIQxr6dayGU05m7W+xMJ4g6j/S3KsFO060DW\n-----END CERTIFICATE-----\n"] }
   servers = { a1 = etcd_server.a1, b1 = etcd_server.b1, c1 = etcd_server.c1 }
 }
 resource "etcd_member" "this" {
@@ -37,7 +37,7 @@ resource "etcd_member" "this" {
   server = each.key
   binary = { host_path = "/opt/etcd/3.6.16" }
   metrics = { listen = "private" }
-  snapshots = { schedule = "2099-01-01", s3 = { endpoint = "https://203.0.113.100:9000", ca_certificate = "-----BEGIN CERTIFICATE-----\nMIIBlTCCARygAwIBAgIUTe6K7rcNhhXvhxNQfumxmCXRd3swCgYIKoZIzj0EAwMw\nITEfMB0GA1UEAwwWcmNnZW4gc2VsZiBzaWduZWQgY2VydDAgFw03NTAxMDEwMDAw\nMDBaGA80MDk2MDEwMTAwMDAwMFowITEfMB0GA1UEAwwWcmNnZW4gc2VsZiBzaWdu\nZWQgY2VydDB2MBAGByqGSM49AgEGBSuBBAAiA2IABFOyOUtpRgtcH62AgPXHkblk\n6KKUOcTAheq6knr4L0trkz7qfaaCHk6brNoBrlg/0HpFr9VC9Af3RKIP+DRL/d/3\nqOrINF8DW/UUjJfk8ZE2PIMUcM564eHVZMmLRQNBWqMTMBEwDwYDVR0RBAgwBocE\nywBxZDAKBggqhkjOPQQDAwNnADBkAjAJ2WygXsUp4z9ZWTr0CM6D9WXLjUtjx4gf\nDqLIc9UYwBH9NwwDNgSdItC+yURPI9MCMGtvdSVpVTcuJzq/3aN5WYNX44KzKawg\n1+aHdEBm1UKzxQjJkMEIS82NeyAz0lT8+g==\n-----END CERTIFICATE-----\n", bucket = "backups", access_key = "store-id", secret_key_wo = "a-key/of+the-store", keep = 5, compress = true, age_recipients = ["age1ptsx64evunyp5va0twfwmykzn7upvh5mt4hhq6qmppetq3w4yujqv5a7y0"] } }
+  snapshots = { schedule = "2099-01-01", s3 = { endpoint = "https://203.0.113.100:9000", ca_certificate = "-----BEGIN CERTIFICATE-----\nMIIBlTCCARygAwIBAgIUChN5sZUCEX45gZ4V8KZ/Z9Djj9UwCgYIKoZIzj0EAwMw\nITEfMB0GA1UEAwwWcmNnZW4gc2VsZiBzaWduZWQgY2VydDAgFw03NTAxMDEwMDAw\nMDBaGA80MDk2MDEwMTAwMDAwMFowITEfMB0GA1UEAwwWcmNnZW4gc2VsZiBzaWdu\nZWQgY2VydDB2MBAGByqGSM49AgEGBSuBBAAiA2IABNG3PNRxsKB193jX0f0WQeLP\nuIdH3yRuPFuZD5qAKZ/j/n5PcReH3hrPvL1jewlCIxee9hUKmSm5cvQxHhpdIAzu\nh3tlHWwOG/kgLhqInu5sXxyXoCaE8eROMCIBbibH46MTMBEwDwYDVR0RBAgwBocE\nywBxZDAKBggqhkjOPQQDAwNnADBkAjBce5VhXLT6nE0Omzv1kF7Ofn5O6V6zvSGx\ngGXsCuHdRQrLtrfY2cFVUdAbcT9JorYCMAMXF4g5FoZbjS1BOyDLngHInwNRGw7P\nZp+YWd+ROniUn5Nc9VcObu7oqZi2mZY7yA==\n-----END CERTIFICATE-----\n", bucket = "backups", access_key = "store-id", secret_key_wo = "a-key/of+the-store", keep = 5, compress = true, age_recipients = ["age18pcuwkwpy5thxs044he6f9mglxlry2zeh2akyxgm25jlq0k4k33sfg9w2a"] } }
   version = "3.6.16"
 }
 
@@ -78,9 +78,15 @@ resource "etcd_user" "guest" {
   password_wo_version = 1
 }
 
+resource "etcd_client_certificate" "trusted" {
+  cluster     = etcd_cluster.main
+  common_name = "guest"
+  lifetime    = "3600d"
+}
 resource "etcd_client_certificate" "stolen" {
   cluster     = etcd_cluster.main
   common_name = "guest"
+  lifetime    = "3600d"
 }
 resource "etcd_auth" "main" {
   cluster    = etcd_cluster.main

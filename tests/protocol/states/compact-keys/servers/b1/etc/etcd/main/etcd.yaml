@@ -7,7 +7,7 @@ initial-advertise-peer-urls: "https://b1.main.etcd.internal:2390"
 advertise-client-urls: "https://b1.main.etcd.internal:2379"
 initial-cluster: "a1=https://203.0.113.11:2380,b1=https://10.0.0.11:2390,c1=https://203.0.113.30:2380"
 initial-cluster-state: "existing"
-initial-cluster-token: "b75d9c52dc650e299056ad9775da2a08"
+initial-cluster-token: "e164bd1e6933e79e478ac9f29ae2b59d"
 heartbeat-interval: 100
 election-timeout: 1000
 peer-transport-security:

@@ -7,7 +7,7 @@ initial-advertise-peer-urls: "https://b1.main.etcd.internal:2390"
 advertise-client-urls: "https://b1.main.etcd.internal:2379"
 initial-cluster: "a1=https://a1.main.etcd.internal:2380,b1=https://b1.main.etcd.internal:2390,c1=https://c1.main.etcd.internal:2380"
 initial-cluster-state: "new"
-initial-cluster-token: "b75d9c52dc650e299056ad9775da2a08"
+initial-cluster-token: "e164bd1e6933e79e478ac9f29ae2b59d"
 heartbeat-interval: 100
 election-timeout: 1000
 peer-transport-security:

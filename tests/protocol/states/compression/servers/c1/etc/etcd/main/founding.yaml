@@ -7,7 +7,7 @@ initial-advertise-peer-urls: "https://c1.main.etcd.internal:2380"
 advertise-client-urls: "https://c1.main.etcd.internal:2379"
 initial-cluster: "a1=https://a1.main.etcd.internal:2380,b1=https://b1.main.etcd.internal:2390,c1=https://c1.main.etcd.internal:2380"
 initial-cluster-state: "new"
-initial-cluster-token: "b0d614a960d7e82890fb687e5192930c"
+initial-cluster-token: "69e8e387ad329ddff8182ff1412ff502"
 heartbeat-interval: 100
 election-timeout: 1000
 peer-transport-security:
