@@ -91,14 +91,14 @@ impl TargetCluster<'_> {
         self.exclude_other_clusters().await?;
         let connection = self.shared_etcd_connection().map_err(no_quorum)?;
         fail_if_recent_outage(connection.last_outage.lock().await.as_ref())?;
-        let connect = async {
+        let connect = async || {
             let result = self.connect_with_retries(Instant::now() + REFRESH_TIMEOUT).await;
             if let Err(AccessError::NoQuorum(reason)) = &result {
                 *connection.last_outage.lock().await = Some((Instant::now(), ClusterOutage::NoQuorum(reason.clone())));
             }
             result
         };
-        self.send_or_connect(request, connect.boxed()).await
+        self.send_or_connect(request, || connect().boxed()).await
     }
 
     /// Runs the first request of a create or update, and returns the member that answered it. The request has to need
@@ -107,7 +107,7 @@ impl TargetCluster<'_> {
         &self,
         request: impl Fn(MemberApi) -> F,
     ) -> Result<(MemberApi, T), AccessError> {
-        self.send_or_connect(request, self.connect_with_retries(Instant::now() + APPLY_TIMEOUT).boxed()).await
+        self.send_or_connect(request, || self.connect_with_retries(Instant::now() + APPLY_TIMEOUT).boxed()).await
     }
 
     /// Runs the reads of a refresh, which have to prove the quorum themselves.
@@ -117,15 +117,15 @@ impl TargetCluster<'_> {
     ) -> Result<T, AccessError> {
         let connection = self.shared_etcd_connection().map_err(no_quorum)?;
         fail_if_recent_outage(connection.last_outage.lock().await.as_ref())?;
-        Ok(self.send_or_connect(read, self.connect_for_refresh().boxed()).await?.1)
+        Ok(self.send_or_connect(read, || self.connect_for_refresh().boxed()).await?.1)
     }
 
     /// Sends a request over the open connection, without a proof of the quorum. If there is none, or the request fails,
     /// it sends it over the one that `connect` finds.
-    async fn send_or_connect<T, F: Future<Output = Result<T, AccessError>>>(
+    async fn send_or_connect<'c, T, F: Future<Output = Result<T, AccessError>>>(
         &self,
         request: impl Fn(MemberApi) -> F,
-        connect: BoxFuture<'_, Result<MemberApi, AccessError>>,
+        connect: impl Fn() -> BoxFuture<'c, Result<MemberApi, AccessError>>,
     ) -> Result<(MemberApi, T), AccessError> {
         let connection = self.shared_etcd_connection().map_err(no_quorum)?;
         // While another block connects, this one waits with it.
@@ -142,8 +142,7 @@ impl TargetCluster<'_> {
                 }
             }
         }
-        let api = connect.await?;
-        Ok((api.clone(), request(api).await?))
+        connect_and_send(connect, request).await
     }
 
     /// Connects to a member of a quorum for a refresh, which can keep the last known state. If no member responds, only
@@ -276,6 +275,51 @@ impl TargetCluster<'_> {
     }
 }
 
+/// Sends a request to the member that `connect` finds. That member may fail right after its proof of the quorum, so an
+/// outage gets one more connection.
+async fn connect_and_send<A: Clone, T, C, F>(
+    connect: impl Fn() -> C,
+    request: impl Fn(A) -> F,
+) -> Result<(A, T), AccessError>
+where
+    C: Future<Output = Result<A, AccessError>>,
+    F: Future<Output = Result<T, AccessError>>,
+{
+    let api = connect().await?;
+    match request(api.clone()).await {
+        Err(error) if error.is_cluster_outage() => {}
+        answer => return Ok((api, answer?)),
+    }
+    let api = connect().await?;
+    Ok((api.clone(), request(api).await?))
+}
+
 fn no_quorum(cause: impl ToString) -> AccessError {
     AccessError::NoQuorum(cause.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::etcd::api::ApiError;
+
+    /// The member that answered and the number of connections, if the first `failing` members give `error`.
+    async fn send(failing: usize, error: fn() -> AccessError) -> (Option<usize>, usize) {
+        let connections = Cell::new(0);
+        let connect = async || Ok(connections.replace(connections.get() + 1));
+        let request = async |member| if member < failing { Err(error()) } else { Ok(()) };
+        let answer = connect_and_send(connect, request).await;
+        (answer.ok().map(|(member, ())| member), connections.get())
+    }
+
+    #[tokio::test]
+    async fn a_request_outlasts_a_member_that_fails_after_its_proof() {
+        let outage = || ApiError::NoLeader { member: "a1".to_owned() }.into();
+        assert_eq!(send(0, outage).await, (Some(0), 1));
+        assert_eq!(send(1, outage).await, (Some(1), 2));
+        assert_eq!(send(2, outage).await, (None, 2));
+        assert_eq!(send(1, || AccessError::Interrupted).await, (None, 1));
+    }
 }
