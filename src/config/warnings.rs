@@ -517,8 +517,8 @@ impl From<SharedWarning<'_>> for Diagnostic {
                     false => "Set `tls.ca_rotation` to a new value".to_owned(),
                 };
                 let detail = format!(
-                    "The {peer_or_client} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {advice}, and apply \
-                     three times. The first and the third apply each do a rolling restart of the members."
+                    "The {peer_or_client} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {advice}, and apply. \
+                     Apply twice more, each time with a new value in `tls.ca_rotation`. The first and the third apply each do a rolling restart of the members."
                 );
                 Diagnostic::warning(code, "A CA expires soon", detail).at(attribute_path.clone())
             }

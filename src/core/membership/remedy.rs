@@ -241,8 +241,8 @@ impl fmt::Display for Remedy {
             ),
             Self::RestoreFromSnapshot => write!(f, "No server has member data. {ETCD_DATA_LOST_ADVICE}."),
             Self::RotateCas => f.write_str(
-                "If the keys are lost, have the cluster create new CAs: set `tls.ca_rotation` of the etcd_cluster to a new value, and \
-                 apply three times. If the CAs were your own, also remove their certificates from `tls`. See \"Rotate the CAs\" in the guide \"TLS\".",
+                "If the keys are lost, have the cluster create new CAs: apply three times, each time with a new value in \
+                 `tls.ca_rotation` of the etcd_cluster. If the CAs were your own, also remove their certificates from `tls`. See \"Rotate the CAs\" in the guide \"TLS\".",
             ),
             Self::FreeDiskSpace { bytes } => write!(
                 f,

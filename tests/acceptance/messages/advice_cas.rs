@@ -74,22 +74,27 @@ fn advice_about_cas_works() -> Result<()> {
     run_etcdctl(&lab, "a1", "put kept yes")?;
     user.assert_cluster_intact(&HOSTS)?;
 
-    // It is replaced: both keys are needed as long as that takes.
+    // It is replaced, as the warning of its expiry says.
     let next = dir.join("next");
     fs::create_dir(&next)?;
     make_user_cas(&next)?;
     user.assert_refused(
-        &with("next/peer", "client", "next/peer")?,
-        &["both the old and the new CA, one PEM block after the other"],
+        &with("next/peer", "client", "peer")?,
+        &["add the key of the new CA, one PEM block after the other"],
     )?;
     let both = "{ main = { peer_private_key = join(\"\\n\", [file(\"peer.key\"), file(\"next/peer.key\")]), client_private_key = file(\"client.key\") } }";
     let replaced = with("next/peer", "client", "next/peer")?;
-    user.terraform.write_file("main.tf", &replaced.clone().with_provider("certificate_authorities", both).render())?;
-    for time in 1..=3 {
-        let output = user.terraform.apply().with_context(|| format!("apply {time}"))?;
+    for rotation in ["null", "\"2\"", "\"3\""] {
+        let tls = format!(
+            "{{ peer_ca_certificate = file(\"next/peer.crt\"), client_ca_certificate = file(\"client.crt\"), ca_rotation = {rotation} }}"
+        );
+        let step = replaced.clone().with_cluster("tls", tls).with_provider("certificate_authorities", both);
+        user.terraform.write_file("main.tf", &step.render())?;
+        let output = user.terraform.apply().with_context(|| format!("the apply with {rotation}"))?;
         let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert_contains_all(&output, &["Append its private key to the key of the old CA", "and apply three times"])?;
+        assert_contains_all(&output, &["Append its private key to the key of the old CA", "Apply twice more"])?;
     }
+    ensure!(user.terraform.attributes("etcd_cluster.main")?["rotation"].is_null(), "the rotation goes on");
     user.assert_cluster_intact(&HOSTS).context("another authority")?;
     user.assert_apply_recovers(&replaced, &HOSTS).context("without the old key")
 }
