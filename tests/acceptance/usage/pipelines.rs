@@ -87,7 +87,11 @@ fn a_user_is_not_forgotten_after_a_recovery() -> Result<()> {
         Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_cluster("recovery", recovery_hcl("a1", &["b1"])).render();
     let (second, provider) = second_state(&fixture, &alone)?;
     lab.power_off("b1")?;
-    fixture.terraform.converge(&alone)?;
+    fixture.terraform.write_file("main.tf", &alone)?;
+    fixture.terraform.apply()?;
+    // The output has `revoked_certificates`, and a refresh adds those of b1.
+    fixture.terraform.run_with_codes("apply", &["-refresh-only"])?.expect_success()?;
+    fixture.terraform.assert_empty_plan()?;
     second.write_file("cluster.json", &fixture.terraform.output_value("cluster")?.to_string())?;
     second.write_file("main.tf", &provider)?;
     second
