@@ -267,7 +267,7 @@ fn a_new_server_is_checked_first_and_may_lengthen_the_timeouts() -> Result<()> {
     lab.open_ports("a1")?;
     let output = terraform.apply()?;
     let output = output.split_whitespace().collect::<Vec<_>>().join(" ");
-    ensure!(output.contains("new networks (C)"), "{output}");
+    ensure!(!output.contains("timing-may-change"), "the restarts stop no write: {output}");
     ensure!(output.contains("Between the networks A and C a round trip takes up to 2"), "{output}");
     let (heartbeat, _) = assert_timing_fits_200_ms(&terraform)?;
     for host in hosts {
