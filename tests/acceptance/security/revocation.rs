@@ -78,8 +78,11 @@ fn what_was_removed_stays_refused_through_an_absence_a_rollback_and_a_replacemen
     assert_access(&lab, &four[..3], &[&staying], &[&gone, &dead])?;
 
     lab.power_on("b2")?;
-    // A member that is far behind an idle cluster serves only after the next entry.
-    eventually("b2 serves", || Ok(run_etcdctl(&lab, "a1", "put awake yes").is_ok() && staying.works_on(&lab, "b2")?))?;
+    // A member that is far behind an idle cluster serves only after the next entry. Until then curl would hang.
+    eventually("b2 serves", || {
+        Ok(run_etcdctl(&lab, "a1", "put awake yes").is_ok() && run_etcdctl(&lab, "b2", "get awake").is_ok())
+    })?;
+    assert_access(&lab, &["b2"], &[&staying], &[])?;
     let started = member_start_times(&lab, &four)?;
     ensure!(terraform.apply()?.contains(&number), "the plan does not name the number");
     terraform.assert_empty_plan()?;
