@@ -174,7 +174,7 @@ impl DeleteRequest {
             }
         };
         if self.reason == DeleteReason::PermanentRemoval {
-            backend.disconnect_from_vacated_servers().await;
+            disconnect_from_vacated_servers(backend.member.connections, cluster).await;
         }
         match outcome {
             Ok(RemovalOutcome::LeftRunning) => {
@@ -188,6 +188,17 @@ impl DeleteRequest {
                 let detail = error_message(&error) + &backend.describe_unhealthy_members(&error).await;
                 Diagnostics::from(delete_error(distribution, server, detail)).with_default_code(error_code(&error))
             }
+        }
+    }
+}
+
+/// Terraform may delete these machines next. The cluster's update notices that by one attempt to connect, whereas an
+/// open connection would stay silent for three `keep_alive` intervals. Each delete queries all servers, so it also
+/// disconnects from those that other deletes have vacated.
+pub(crate) async fn disconnect_from_vacated_servers(connections: &Connections, cluster: &ClusterModel) {
+    for name in connections.cluster_session(cluster.token()).member_changes.vacated_servers() {
+        if let Some(server) = cluster.servers.get(&name) {
+            connections.disconnect(server).await;
         }
     }
 }
@@ -382,17 +393,6 @@ impl<'a, S: DistributionRemovalSteps> RemovalBackend<'a, S> {
 
     fn session(&self) -> Arc<ClusterSession> {
         self.member.connections.cluster_session(self.member.cluster.token())
-    }
-
-    /// Terraform may delete these machines next. The cluster's update notices that by one attempt to connect, whereas an
-    /// open connection would stay silent for three `keep_alive` intervals. Each delete queries all servers, so it also
-    /// disconnects from those that other deletes have vacated.
-    async fn disconnect_from_vacated_servers(&self) {
-        for name in self.session().member_changes.vacated_servers() {
-            if let Some(server) = self.member.cluster.servers.get(&name) {
-                self.member.connections.disconnect(server).await;
-            }
-        }
     }
 
     /// The client for the members, cached once it exists. If no certificate can be borrowed, the next call tries again.

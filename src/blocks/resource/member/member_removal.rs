@@ -12,7 +12,7 @@ use crate::config::model::serials::hcl_to_revoke;
 use crate::config::warnings;
 use crate::core::membership::leaving::{DeleteReason, PlannedClusterOutcome};
 use crate::etcd::manual_cleanup;
-use crate::fleet::members::member_removal::DeleteRequest;
+use crate::fleet::members::member_removal::{DeleteRequest, disconnect_from_vacated_servers};
 use crate::fleet::members::observe_service::exclude_servers_of_other_clusters;
 use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
@@ -75,6 +75,10 @@ impl MemberResource {
             }
             let warning = issued_certificates::revoke(&self.connections, &decoded, serials, false).await;
             diagnostics.extend(warning.filter(|_| !terraform_command::is_whole_destroy()));
+            // The revocation has connected to all servers again.
+            if reason == DeleteReason::PermanentRemoval {
+                disconnect_from_vacated_servers(&self.connections, &member.cluster).await;
+            }
         }
         diagnostics
     }
