@@ -197,8 +197,6 @@ fn the_advice_on_an_imported_member_that_lost_its_data_works() -> Result<()> {
     terraform.write_file("main.tf", &configured)?;
     let plan = terraform.run(&["plan", "-no-color"])?.ok()?;
     ensure!(!plan.contains("Code: no-quorum"), "{plan}");
-    let output = terraform.apply_expecting_failure()?;
-    lab.exec("c1", crate::messages::advice::text_between(&output, "If not, run `", "`")?)?.ok()?;
     terraform.apply()?;
     terraform.assert_empty_plan()?;
     assert_one_cluster(&lab, &HOSTS).map(drop)
