@@ -22,8 +22,8 @@ const CLIS: [&str; 2] = ["1.15", OPENTOFU_VERSION];
 const MEMBER: &str = "etcd_member";
 const KEY: &str = "etcd_key";
 const PREFIX: &str = "etcd_key_prefix";
-const RESOURCE_TYPES: [&str; 7] =
-    [MEMBER, KEY, PREFIX, "etcd_user", "etcd_role", "etcd_client_certificate", "etcd_snapshot"];
+const USER: &str = "etcd_user";
+const RESOURCE_TYPES: [&str; 7] = [MEMBER, KEY, PREFIX, USER, "etcd_role", "etcd_client_certificate", "etcd_snapshot"];
 const KEYS_SPARED: &str = "access-keys-spared";
 
 /// How a user makes an edit.
@@ -73,7 +73,7 @@ fn arguments(resource_type: &str, updates: usize) -> String {
         ),
         KEY => format!("key = \"/app/motd\"\nvalue = {updates}"),
         PREFIX => format!("prefix = \"/app/db/\"\nvalues = {{ host = \"db\", port = {updates} }}"),
-        "etcd_user" => {
+        USER => {
             format!("name = \"app\"\npassword_wo = \"secret-{updates}\"\npassword_wo_version = {updates} + 1")
         }
         "etcd_role" => format!("name = \"app\"\npermissions = [{{ access = \"read\", prefix = \"/{updates}/\" }}]"),
@@ -144,7 +144,13 @@ impl<'a> Workspace<'a> {
         ];
         let options: Vec<&str> = options.iter().flatten().map(String::as_str).collect();
         self.terraform.write_file("keys.tf", &render(&self.blocks, self.triggers, self.slow_changes))?;
-        let applied = self.apply(&options, ways)?.expect_success()?;
+        let mut applied = self.apply(&options, ways)?;
+        // Without the plan's notes or a login, nothing tells the old user from that of another state.
+        if resource_type == USER && has(CreateBeforeDestroy) && has(SavedPlan) {
+            applied.expect_refusal("access-already-exists", &["without a saved plan"])?;
+            applied = self.terraform.run_with_codes("apply", &options)?;
+        }
+        let applied = applied.expect_success()?;
         ensure!(applied.flat_text().contains(&format!("{address}: ")), "nothing was edited: {applied}");
         ensure!(!applied.warning_codes.contains(KEYS_SPARED), "{applied}");
         if has(Target) {
@@ -209,6 +215,15 @@ fn keys_are_replaced_with_create_before_destroy() -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_user_whose_password_cannot_be_tested_is_deposed_without_a_saved_plan() -> Result<()> {
+    CLIS.into_iter().try_for_each(|cli| {
+        let lab = super::single_host_lab("user-deposed")?;
+        Workspace::create(&lab, cli, &[KEY, PREFIX, USER])?.edit(USER, &[SavedPlan, CreateBeforeDestroy]).context(cli)
+    })
 }
 
 #[test]
