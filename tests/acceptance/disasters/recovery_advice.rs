@@ -129,11 +129,14 @@ fn the_database_of_the_only_member_is_restored() -> Result<()> {
 
     let mut guide = PageSection::of_page("docs/guides/damaged-members.md", "Restore the database of a damaged member")?;
     let commands = format!("{}\n{}\n", advised_command(&refused, "sudo cat")?, advised_command(&refused, "openssl")?);
-    ensure!(commands == guide.next_block("shell")?, "the guide differs from {commands}");
     let ssh = lab.ssh_command("admin", "a1")?;
     let arguments = ssh.get_args().map(|word| word.to_string_lossy().into_owned());
     let arguments: Vec<String> = arguments.skip_while(|word| word != "-F").collect();
     let to_a1 = format!("ssh() {{ shift; command ssh {} \"$@\"; }}\n", arguments.join(" "));
+    let in_guide = guide.next_block("shell")?;
+    let (lookup, in_guide) = in_guide.split_once('\n').context("an empty block")?;
+    let data_dir = terraform.run_shell(&format!("{to_a1}{}\necho $d", lookup.replace("ssh -n ", "ssh ")))?.ok()?;
+    ensure!(commands == in_guide.replace("$d", data_dir.trim()), "the guide differs from {commands}");
     terraform.run_shell(&(to_a1 + &commands))?.ok()?;
     terraform.run_shell(&format!("{} -auto-approve", guide.next_block("shell")?.trim()))?.ok()?;
     guide.assert_next_text_in(&refused.flat_text())?;
