@@ -180,15 +180,20 @@ fn a_shrunk_cluster_of_an_older_provider_outlasts_restarts() -> Result<()> {
 #[ignore = "needs an older provider: tests/upgrade runs it"]
 fn a_cluster_that_an_older_provider_left_to_a_power_cut_is_repaired() -> Result<()> {
     let old = std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?;
-    let lab = LabSpec::standard(&lab_prefix("upgrade-cut")).only_hosts(&HOSTS);
-    let lab = lab.with_disk_on_all(FileSystem::Xfs).with_disk("a1", FileSystem::Ext4).start()?;
-    let terraform = Terraform::new(&lab, "1.15")?;
-    let bootstrapped = Configuration::new(&lab, &HOSTS, DEFAULT_ETCD_VERSION)?;
-    let changed = bootstrapped.clone().with_member("config", r#"{ "snapshot-count" = "20000" }"#);
-    for (what, configuration) in [("a founding", bootstrapped), ("a change", changed)] {
+    // Each case has its own cluster, since an older provider can't read a newer state.
+    for (what, change) in [("a founding", None), ("a change", Some(r#"{ "snapshot-count" = "20000" }"#))] {
+        let lab = LabSpec::standard(&lab_prefix("upgrade-cut")).only_hosts(&HOSTS);
+        let lab = lab.with_disk_on_all(FileSystem::Xfs).with_disk("a1", FileSystem::Ext4).start()?;
+        let terraform = Terraform::new(&lab, "1.15")?;
+        let mut configuration = Configuration::new(&lab, &HOSTS, DEFAULT_ETCD_VERSION)?;
         terraform.use_provider(&old)?;
         terraform.write_config_and_init(&configuration.render())?;
         terraform.apply()?;
+        if let Some(config) = change {
+            configuration = configuration.with_member("config", config);
+            terraform.write_file("main.tf", &configuration.render())?;
+            terraform.apply()?;
+        }
         let cluster = assert_one_cluster(&lab, &HOSTS)?;
         run_etcdctl(&lab, "a1", &format!("put last '{what}'"))?;
         lab.power_off_together(&HOSTS)?;
