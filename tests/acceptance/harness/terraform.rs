@@ -267,7 +267,7 @@ impl<'a> Terraform<'a> {
     pub(crate) fn converge(&self, text: &str) -> Result<String> {
         self.write_config_and_init(text)?;
         let output = self.apply()?;
-        self.assert_empty_plan()?;
+        self.assert_empty_plan().with_context(|| format!("after this apply:\n{output}"))?;
         Ok(output)
     }
 
