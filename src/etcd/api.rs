@@ -8,6 +8,7 @@ mod auth_revision_retry;
 mod cluster_version;
 mod currency;
 mod errors;
+mod grpc_channel;
 mod http_pages;
 pub mod keys;
 mod leases;
@@ -26,8 +27,6 @@ use std::time::Duration;
 use etcd_client::{AlarmAction, AlarmType, Client, Error, GetOptions, MemberAddOptions};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use hyper_util::rt::TokioIo;
-use tonic::transport::Endpoint;
 
 pub use errors::ApiError;
 pub use http_pages::HttpPageClient;
@@ -160,7 +159,7 @@ impl MemberApi {
                 Some(tunnel) => dialer.tls_handshake(tunnel, AlpnProtocol::Grpc).await?,
                 None => dialer.dial(AlpnProtocol::Grpc).await?,
             };
-            let channel = open_channel(first_stream, dialer.clone())
+            let channel = grpc_channel::open(first_stream, dialer.clone())
                 .await
                 .map_err(|error| errors::classify_connect_error(&member_name, &error))?;
             let client = Client::from_channel(
@@ -345,27 +344,6 @@ impl fmt::Debug for MemberApi {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "Api({})", self.member_name)
     }
-}
-
-/// Opens a gRPC channel over `first_stream`. It uses `dialer` whenever it has to connect again.
-async fn open_channel(
-    first_stream: Box<dyn transport::Stream>,
-    dialer: MemberDialer,
-) -> Result<tonic::transport::Channel, tonic::transport::Error> {
-    let mut first_stream = Some(first_stream);
-    let connector = tower::service_fn(move |_| {
-        let open_stream = first_stream.take();
-        let dialer = dialer.clone();
-        async move {
-            match open_stream {
-                Some(stream) => Ok(TokioIo::new(stream)),
-                None => dialer.dial(AlpnProtocol::Grpc).await.map(TokioIo::new),
-            }
-        }
-    });
-    // The name only fills a header: the connector knows where to go, and does the encryption.
-    let endpoint = Endpoint::from_static("http://member").http2_adaptive_window(true);
-    endpoint.connect_with_connector(connector).await
 }
 
 fn sanitized_member_from_proto(member: &etcd_client::Member) -> Member {
