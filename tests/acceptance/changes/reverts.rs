@@ -67,22 +67,27 @@ fn a_reverted_ca_holds_its_rotation_until_it_is_back() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work_dir())?;
     let base = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?;
-    let own = base
-        .clone()
-        .with_cluster("tls", "{ client_ca_certificate = file(\"client.crt\") }")
-        .with_provider("certificate_authorities", "{ main = { client_private_key = file(\"client.key\") } }");
+    let own_with = |more: &str| {
+        base.clone()
+            .with_cluster("tls", format!("{{ client_ca_certificate = file(\"client.crt\"), {more} }}"))
+            .with_provider("certificate_authorities", "{ main = { client_private_key = file(\"client.key\") } }")
+    };
     let rotation = || Ok::<_, anyhow::Error>(terraform.attributes("etcd_cluster.main")?["rotation"].clone());
     terraform.converge(&base.render())?;
-    terraform.write_file("main.tf", &own.render())?;
+    terraform.write_file("main.tf", &own_with("").render())?;
     terraform.apply()?;
 
     terraform.write_file("main.tf", &base.render())?;
     terraform.run_with_codes("apply", &[])?.expect_warning("ca-rotation-held", &["tls.client_ca_certificate"])?;
     terraform.converge(&base.clone().with_member("config", "{ max-txn-ops = 256 }").render())?;
 
-    for (configuration, applies) in [(&own, 2), (&base, 3)] {
-        terraform.write_file("main.tf", &configuration.render())?;
-        for _ in 0..applies {
+    let request = |value: u8| format!("ca_rotation = \"{value}\"");
+    let generated_with = |more: &str| base.clone().with_cluster("tls", format!("{{ {more} }}"));
+    let to_own = vec![own_with(&request(2)), own_with(&request(3))];
+    let back = vec![base.clone(), generated_with(&request(4)), generated_with(&request(5))];
+    for steps in [to_own, back] {
+        for configuration in steps {
+            terraform.write_file("main.tf", &configuration.render())?;
             terraform.apply()?;
         }
         ensure!(rotation()?.is_null());
