@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
 
 use super::stolen::accepts_certificates_in;
+use crate::disasters::restore::restore_hcl;
 use crate::disasters::rollback::{rollback_hcl, save_snapshot};
 use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::etcd_version::TESTED_ETCD_VERSION;
@@ -264,4 +265,36 @@ fn a_move_revokes_the_old_machines_certificates_and_none_that_a_server_shows() -
     terraform.run(&["apply", "saved.plan"])?.ok()?;
     terraform.assert_empty_plan()?;
     assert_access(&lab, &hosts, &[&admin, &Held::of_operator(&lab, "a2")?], &[&original, &of_clone])
+}
+
+/// Follows "Store the clients' CA beside that key" in the guide "Get started".
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_restore_with_the_stored_ca_keeps_the_clients_and_their_revocations() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("revoke-stored")).only_hosts(&["a1", "b1"]).start()?;
+    let lost = Terraform::new(&lab, "1.15")?;
+    let outputs = "output \"ca\" {\nvalue = etcd_cluster.main.certificate_authorities.client\nsensitive = true\n}
+        output \"revoked\" { value = etcd_cluster.main.revoked_certificates }\n";
+    let kept = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?.render() + outputs + &client_hcl("stays", "");
+    lost.converge(&(kept.clone() + &client_hcl("goes", "")))?;
+    let [staying, gone] = [Held::of_client(&lost, "stays")?, Held::of_client(&lost, "goes")?];
+    lost.write_file("main.tf", &kept)?;
+    lost.apply()?;
+    lost.run_with_codes("apply", &["-refresh-only"])?.expect_success()?;
+    run_etcdctl(&lab, "a1", "put saved yes")?;
+    save_snapshot(&lab, &lost, "saved.db")?;
+    let (ca, revoked) = (lost.output_value("ca")?, lost.output_value("revoked")?);
+    lab.power_off("a1")?;
+
+    let part = |name| ca[name].as_str().map(hcl_string).context(name);
+    let tls = format!("{{ client_ca_certificate = {}, revoked = keys({revoked}) }}", part("certificate")?);
+    let restored = Configuration::new(&lab, &["b1"], TESTED_ETCD_VERSION)?
+        .with_cluster("restore", restore_hcl(&lost.work_dir().join("saved.db"), ""))
+        .with_cluster("tls", tls)
+        .with_provider("certificate_authorities", "{ main = { client_private_key = file(\"client.key\") } }");
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.write_file("client.key", ca["private_key"].as_str().context("no key")?)?;
+    terraform.converge(&restored.render())?;
+    ensure!(run_etcdctl(&lab, "b1", "get --print-value-only saved")? == "yes");
+    assert_access(&lab, &["b1"], &[&staying], &[&gone])
 }
