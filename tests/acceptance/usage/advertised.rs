@@ -51,14 +51,15 @@ fn a_client_in_a_third_network_follows_public_addresses() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_data_below_a_packages_directory_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("beside-package")).only_hosts(&TWO_HOSTS).start()?;
-    let fixture = ClusterFixture::bootstrap(&lab, &TWO_HOSTS)?;
+    let inside = "\"/var/lib/etcd/main\"";
+    let configuration = Configuration::new(&lab, &TWO_HOSTS, ETCD_VERSION)?.with_member("data_dir", inside);
+    let fixture = ClusterFixture::bootstrap_with_config(&lab, &TWO_HOSTS, &configuration)?;
     let terraform = &fixture.terraform;
     // A package that was removed and not purged leaves this file.
     run_on(&lab, "b1", "touch /var/lib/dpkg/info/etcd-server.postrm")?;
     let advice = ["\"/var/lib/etcd-members/main\"", "`terraform taint`"];
     terraform.run_with_codes("plan", &["-detailed-exitcode"])?.expect_warning("data-of-other-installation", &advice)?;
-    let moved = Configuration::new(&lab, &TWO_HOSTS, ETCD_VERSION)?
-        .with_member("data_dir", format!("each.key == \"b1\" ? {} : null", advice[0]));
+    let moved = configuration.clone().with_member("data_dir", format!("each.key == \"b1\" ? {} : {inside}", advice[0]));
     terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
     terraform.converge(&moved.render())?;
     let plan = terraform.run_with_codes("plan", &[])?.expect_success()?;
