@@ -62,17 +62,8 @@ impl<'a> DriftedCluster<'a> {
         Ok(changes)
     }
 
-    /// Checks that the plan changes exactly `attributes` of the resource at `address`, and nothing else. Returns their
-    /// values before the change.
     fn assert_plan_changes_only(&self, address: &str, attributes: &[&str]) -> Result<BTreeMap<String, Value>> {
-        let mut changes = self.planned_changes()?;
-        let of_it = changes.remove(address).unwrap_or_default();
-        let names: Vec<&str> = of_it.keys().map(String::as_str).collect();
-        ensure!(
-            changes.is_empty() && names == attributes,
-            "{attributes:?} of {address} were to change, and these do: {of_it:#?}, and {changes:#?}"
-        );
-        Ok(of_it.into_iter().map(|(name, (before, _))| (name, before)).collect())
+        assert_changes_only(self.planned_changes()?, address, attributes)
     }
 
     /// Applies, and checks that the next plan is empty and that the members form one cluster.
@@ -87,6 +78,22 @@ impl<'a> DriftedCluster<'a> {
         let script = "systemctl show -p MainPID -p ActiveEnterTimestamp etcd-main";
         THREE_HOSTS.iter().map(|host| self.run_on(host, script)).collect()
     }
+}
+
+/// Checks that exactly `attributes` of the resource at `address` change, and nothing else. Returns their values before
+/// the change.
+fn assert_changes_only(
+    mut changes: PlannedChanges,
+    address: &str,
+    attributes: &[&str],
+) -> Result<BTreeMap<String, Value>> {
+    let of_it = changes.remove(address).unwrap_or_default();
+    let names: Vec<&str> = of_it.keys().map(String::as_str).collect();
+    ensure!(
+        changes.is_empty() && names == attributes,
+        "{attributes:?} of {address} were to change, and these do: {of_it:#?}, and {changes:#?}"
+    );
+    Ok(of_it.into_iter().map(|(name, (before, _))| (name, before)).collect())
 }
 
 fn member_address(server: &str) -> String {
@@ -190,7 +197,15 @@ fn a_member_that_was_removed_by_hand_joins_again() -> Result<()> {
     // etcd removes no member before the others have been connected for five seconds ("unhealthy cluster").
     eventually("etcd takes b1 out", || Ok(run_etcdctl(&lab, "a1", &format!("member remove {id}")).is_ok()))?;
     eventually("b1 ends by itself", || Ok(!lab.exec("b1", "systemctl is-active --quiet etcd-main")?.success()))?;
-    let before = cluster.assert_plan_changes_only(&member_address("b1"), &["drift", "member_id", "service"])?;
+    let mut changes = cluster.planned_changes()?;
+    // The removal has unsettled the others, which a refresh only finds once they have a leader.
+    for other in ["a1", "c1"].map(member_address) {
+        if let Some(change) = changes.remove_entry(&other) {
+            let drift = &assert_changes_only([change].into(), &other, &["drift"])?["drift"];
+            ensure!(drift.as_object().is_some_and(|parts| parts.keys().eq(["raft snapshot"])), "{other}: {drift}");
+        }
+    }
+    let before = assert_changes_only(changes, &member_address("b1"), &["drift", "member_id", "service"])?;
     ensure!(
         before["drift"]
             == serde_json::json!({"member list": "removed: the member is no longer in the cluster's member list"}),
