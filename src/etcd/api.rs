@@ -27,6 +27,7 @@ use std::time::Duration;
 use etcd_client::{AlarmAction, AlarmType, Client, Error, GetOptions, MemberAddOptions};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use tonic::transport::Channel;
 
 pub use errors::ApiError;
 pub use http_pages::HttpPageClient;
@@ -122,7 +123,8 @@ impl std::fmt::Display for Alarm {
 pub struct MemberApi {
     client: Client,
     /// The raw gRPC channel, for the calls that `client` lacks.
-    channel: tonic::transport::Channel,
+    channel: Channel,
+    burst_channel: Channel,
     dialer: MemberDialer,
     member_name: String,
     /// Set once the cluster is known to have no member that runs etcd 3.4.
@@ -162,16 +164,7 @@ impl MemberApi {
             let channel = grpc_channel::open(first_stream, dialer.clone())
                 .await
                 .map_err(|error| errors::classify_connect_error(&member_name, &error))?;
-            let client = Client::from_channel(
-                response_limits::with_size_limits_and_auth_retries(
-                    channel.clone(),
-                    response_limits::MAX_RESPONSE_BYTES,
-                ),
-                None,
-            )
-            .await
-            .map_err(|error| ApiError::Unreachable { member: member_name.clone(), detail: error.to_string() })?;
-            Ok::<_, ApiError>((client, channel))
+            Ok::<_, ApiError>((client_over(&channel, &member_name).await?, channel))
         };
         let timeout_error =
             |_| ApiError::Timeout { member: member_name.clone(), call: "connect".to_owned(), waited: timeout };
@@ -179,11 +172,18 @@ impl MemberApi {
         Ok(Self {
             client,
             channel,
+            burst_channel: grpc_channel::for_bursts(dialer.clone()),
             dialer,
             member_name,
             cluster_known_newer_than_3_4: Arc::default(),
             currency: currency::Currency::default(),
         })
+    }
+
+    /// The same client over a second connection, which takes thousands of small calls at once.
+    pub async fn for_bursts(&self) -> Result<Self, ApiError> {
+        let channel = self.burst_channel.clone();
+        Ok(Self { client: client_over(&channel, &self.member_name).await?, channel, ..self.clone() })
     }
 
     /// The underlying `etcd_client` client, for calls that are not wrapped here (leases, locks, watches).
@@ -344,6 +344,13 @@ impl fmt::Debug for MemberApi {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "Api({})", self.member_name)
     }
+}
+
+async fn client_over(channel: &Channel, member: &str) -> Result<Client, ApiError> {
+    let channel =
+        response_limits::with_size_limits_and_auth_retries(channel.clone(), response_limits::MAX_RESPONSE_BYTES);
+    let client = Client::from_channel(channel, None).await;
+    client.map_err(|error| ApiError::Unreachable { member: member.to_owned(), detail: error.to_string() })
 }
 
 fn sanitized_member_from_proto(member: &etcd_client::Member) -> Member {

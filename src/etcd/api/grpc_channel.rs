@@ -1,39 +1,45 @@
-//! The HTTP/2 connection that carries a member's gRPC calls.
+//! The HTTP/2 connections that carry a member's gRPC calls.
 
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint, Error};
 
+use super::ApiError;
 use super::transport::{AlpnProtocol, MemberDialer, Stream};
 
-/// How much a member may send before the provider has read it.
-///
-/// h2 closes a connection whose unread small responses, at 256 bytes each, fill half of this window. An adaptive window
-/// starts at 64 KiB, which a round of settling overruns.
-const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// The same for one call. It is larger than the SSH channel's window, so it does not slow a snapshot.
-const CALL_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// h2 closes a connection whose unread small responses, at 256 bytes each, fill half of its window. An adaptive window
+/// starts at 64 KiB.
+const BURST_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
 /// Opens a channel over `first_stream`. It uses `dialer` whenever it has to connect again.
 pub(super) async fn open(first_stream: Box<dyn Stream>, dialer: MemberDialer) -> Result<Channel, Error> {
     let mut first_stream = Some(first_stream);
-    let connector = tower::service_fn(move |_| {
-        let open_stream = first_stream.take();
-        let dialer = dialer.clone();
-        async move {
-            match open_stream {
-                Some(stream) => Ok(TokioIo::new(stream)),
-                None => dialer.dial(AlpnProtocol::Grpc).await.map(TokioIo::new),
-            }
-        }
-    });
-    endpoint().connect_with_connector(connector).await
+    let connector = tower::service_fn(move |_| dial(first_stream.take(), dialer.clone()));
+    // On a thin line, a wider window would hold the other responses up behind a snapshot.
+    endpoint().http2_adaptive_window(true).connect_with_connector(connector).await
+}
+
+/// A channel for thousands of small calls at once. It connects at the first one.
+pub(super) fn for_bursts(dialer: MemberDialer) -> Channel {
+    burst_endpoint().connect_with_connector_lazy(tower::service_fn(move |_| dial(None, dialer.clone())))
+}
+
+async fn dial(
+    open_stream: Option<Box<dyn Stream>>,
+    dialer: MemberDialer,
+) -> Result<TokioIo<Box<dyn Stream>>, ApiError> {
+    match open_stream {
+        Some(stream) => Ok(TokioIo::new(stream)),
+        None => dialer.dial(AlpnProtocol::Grpc).await.map(TokioIo::new),
+    }
 }
 
 fn endpoint() -> Endpoint {
     // The name only fills a header: the connector knows where to go, and does the encryption.
     Endpoint::from_static("http://member")
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .initial_stream_window_size(CALL_WINDOW_BYTES)
+}
+
+fn burst_endpoint() -> Endpoint {
+    endpoint().initial_connection_window_size(BURST_WINDOW_BYTES)
 }
 
 #[cfg(test)]
@@ -66,7 +72,7 @@ mod tests {
             tokio::spawn(serve(server));
             std::io::Result::Ok(TokioIo::new(client))
         });
-        let channel = endpoint().connect_with_connector(connector).await?;
+        let channel = burst_endpoint().connect_with_connector(connector).await?;
 
         let requests = (0..5000).map(|_| channel.clone().oneshot(http::Request::new(tonic::body::Body::empty())));
         for response in try_join_all(requests).await? {

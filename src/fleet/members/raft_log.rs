@@ -84,7 +84,9 @@ impl RaftLog for MemberRaftLog<'_> {
     }
 
     async fn append_empty_entries(&self, voters: &[String], count: u64) {
-        let apis = join_all(voters.iter().map(|server| self.0.member_api(server, QUERY_TIMEOUT))).boxed().await;
+        let connect =
+            |server| async move { self.0.member_api(server, QUERY_TIMEOUT).await.ok()?.for_bursts().await.ok() };
+        let apis = join_all(voters.iter().map(|server| connect(server))).boxed().await;
         let apis: Vec<_> = apis.into_iter().flatten().collect();
         let mut requests = JoinSet::new();
         for (_, api) in (0..count).zip(apis.into_iter().cycle()) {
