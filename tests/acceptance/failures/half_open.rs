@@ -182,8 +182,16 @@ fn silent_streams_are_dialed_again() -> Result<()> {
     let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &config_without_reconnect(&lab, None)?)?;
     fixture.assert_healthy()?;
     let started = crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)?;
+    let streams_lost_with = |host| {
+        let peer =
+            format!("\"remote-peer-id\":\"{:x}\"", crate::harness::observe::member_status(&lab, host)?.member_id);
+        let log = lab.exec("b1", "journalctl --sync; journalctl -u etcd-main -o cat")?.ok()?;
+        anyhow::Ok(log.lines().filter(|line| line.contains("lost TCP streaming") && line.contains(&peer)).count())
+    };
+    let (lost_with_a1, lost_with_c1) = (streams_lost_with("a1")?, streams_lost_with("c1")?);
+    // It may close a connection that is idle in etcd's pool, but no stream.
     let healthy = lab.exec("b1", CLOSE_STALE_CONNECTIONS_SCRIPT)?.ok()?;
-    ensure!(healthy.is_empty(), "closed on a healthy member: {healthy}");
+    ensure!(streams_lost_with("c1")? == lost_with_c1, "closed on a healthy member: {healthy}");
     let before = ports_from_b1_to_c1(&lab)?;
     ensure!(before.len() >= 2, "b1 has dialled {before:?}");
     let ports = before.iter().cloned().collect::<Vec<_>>().join(", ");
@@ -200,6 +208,8 @@ fn silent_streams_are_dialed_again() -> Result<()> {
         Ok(after.len() >= 2 && after.is_disjoint(&before))
     })?;
     ensure!(closed.contains("closed[]=203.0.113.30:2380"), "nothing was closed: {closed}");
+    ensure!(streams_lost_with("c1")? > lost_with_c1, "etcd has logged no lost stream");
+    ensure!(streams_lost_with("a1")? == lost_with_a1, "closed to a healthy member: {healthy} {closed}");
     ensure!(crate::harness::observe::member_start_times(&lab, &THREE_HOSTS)? == started, "a member was restarted");
     fixture.assert_healthy()?;
     fixture.terraform.destroy().map(drop)
