@@ -267,7 +267,7 @@ fn a_move_revokes_the_old_machines_certificates_and_none_that_a_server_shows() -
     assert_access(&lab, &hosts, &[&admin, &Held::of_operator(&lab, "a2")?], &[&original, &of_clone])
 }
 
-/// Follows "Store the clients' CA beside that key" in the guide "Get started".
+/// Follows the advice to store the clients' CA beside the key that decrypts the snapshots.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restore_with_the_stored_ca_keeps_the_clients_and_their_revocations() -> Result<()> {
