@@ -58,6 +58,21 @@ fn a_swap_after_a_late_bootstrap_outlasts_restarts() -> Result<()> {
     terraform.assert_empty_plan()
 }
 
+/// The dead server's delete has to borrow a certificate, and the other delete revokes one.
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_shrink_by_a_dead_and_a_live_member_outlasts_restarts() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("voters-dead")).start()?;
+    let five = ["a1", "a2", "b1", "b2", "c1"];
+    let terraform = exposed_cluster(&lab, &configuration(&lab, &five)?, &five)?;
+    lab.power_off("b2")?;
+
+    let remaining = ["a2", "b1", "c1"];
+    terraform.write_file("main.tf", &configuration(&lab, &remaining)?.render())?;
+    expect_no_warning_about_voters(terraform.run_with_codes("apply", &[])?)?;
+    assert_voters_outlast_restarts(&lab, &remaining)
+}
+
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_upgrade_after_a_replacement_outlasts_restarts() -> Result<()> {
