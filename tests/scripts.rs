@@ -134,7 +134,7 @@ fn only_one_module_knows_the_programs_and_paths_of_an_init_system() {
 /// `ServiceState` would not find a property under another key, and would take the service for stopped.
 #[test]
 fn unit_properties_are_reported_with_a_known_prefix() {
-    let prefixes = ["unit.", "timer.", "leader-timer.", "reconnect.", "former."];
+    let prefixes = ["unit.", "timer.", "leader-timer.", "reconnect.", "replaced.", "former."];
     assert_only_in("use a prefix of host/init/unit_properties.rs", &[], |line| {
         let keys = line.split("tell ").skip(1).filter_map(|rest| rest.split(' ').next());
         let mut keys = keys.filter(|key| ["State", "MainPID", "NRestarts"].iter().any(|end| key.ends_with(end)));

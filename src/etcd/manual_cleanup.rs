@@ -10,7 +10,7 @@ use crate::host::hosts_file::{self, restore_watcher};
 use crate::host::manual_commands;
 
 /// The names of a member's auxiliary units, with `@` for `@<cluster>`. A timer is stopped before its service.
-const AUXILIARY_UNIT_PATTERNS: [&str; 10] = [
+const AUXILIARY_UNIT_PATTERNS: [&str; 11] = [
     "etcd-hosts@.path",
     "etcd-hosts@.service",
     "etcd-leader@.timer",
@@ -18,6 +18,7 @@ const AUXILIARY_UNIT_PATTERNS: [&str; 10] = [
     "etcd-look-up@.timer",
     "etcd-look-up@.service",
     "etcd-reconnect@.service",
+    "etcd-replaced@.service",
     "etcd-snapshot@.timer",
     "etcd-snapshot@.service",
     "etcd-snapshot-copy@.service",

@@ -16,6 +16,7 @@ pub mod peer_identity_probe;
 pub mod raft_snapshot;
 pub mod reconnect;
 pub mod release;
+pub mod replaced_cluster;
 pub mod restore;
 pub mod scheduled_snapshots;
 pub mod service_unit;

@@ -23,6 +23,7 @@ use crate::config::ssh_settings::PresentedHostKeys;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::topology::{AdvertisedClientUrlKind, raft_timing};
 use crate::etcd::layout::choose_default_data_dir;
+use crate::etcd::replaced_cluster::TokenDigest;
 use crate::etcd::snapshot::series::Series;
 use crate::etcd::urls;
 use crate::etcd::{binary_version, certificates, yaml};
@@ -89,6 +90,7 @@ pub(crate) struct ImportedMember {
     bootstrap_config_file_contents: Option<String>,
     empty_bootstrap_time: Option<String>,
     snapshot_series: Option<Series>,
+    replaced_tokens: Vec<TokenDigest>,
     preferred_leader_networks: Option<BTreeSet<String>>,
     ca_pems: BTreeMap<&'static str, String>,
     /// The executable that the service starts.
@@ -236,7 +238,11 @@ async fn read_provider_made_cluster(
         let text = |key: &str| output.value(key).filter(|text| !text.is_empty()).map(str::to_owned);
         let file_contents = |key: &str| output.multiline_value(key).map(str::to_owned);
         let ca = |kind: &'static str| Some((kind, file_contents(kind)?));
+        let peer_certificate = file_contents("peer").and_then(|pem| certificates::parse(&pem).ok());
+        let peer_names = peer_certificate.iter().flat_map(|certificate| &certificate.dns_names);
+        let replaced_tokens = peer_names.filter_map(|name| TokenDigest::from_dns_name(name)).collect();
         Ok(ImportedMember {
+            replaced_tokens,
             ssh_host_keys: PresentedHostKeys::from_host_with_machine_revision(&host).await?,
             cluster_token: text("token"),
             owning_terraform_object: output.value("object").and_then(object_id_for_import),
@@ -311,7 +317,10 @@ fn merge_into_cluster_attributes(
     let servers =
         with_pinned_host_keys(servers, members.iter().map(|(server, member)| (server, &member.ssh_host_keys)));
     let leader_networks = members.values().find_map(|member| member.preferred_leader_networks.clone());
+    let replaced_tokens = BTreeSet::from_iter(members.values().flat_map(|member| &member.replaced_tokens));
+    let replaced_tokens = Vec::from_iter(replaced_tokens.into_iter().map(|digest| Value::from(digest.as_str())));
     Ok(object!(CLUSTER {
+        replaced_tokens: (!replaced_tokens.is_empty()).then_some(Value::List(replaced_tokens)),
         leader_networks: leader_networks.map(|names| Value::List(names.into_iter().map(Value::from).collect())),
         name,
         servers,

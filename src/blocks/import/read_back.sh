@@ -7,6 +7,7 @@ tell_first_line founded-empty "$etc/founded-empty"
 tell_first_line series "$etc/snapshot-series"
 tell_file config "$etc/etcd.yaml"
 tell_file founding "$etc/founding.yaml"
+tell_file peer "$etc/pki/peer.crt"
 tell_file peer-ca "$etc/pki/peer-ca.crt"
 tell_file client-ca "$etc/pki/client-ca.crt"
 if [ -f "$etc/return-leader" ]; then tell leader-networks "$(file_setting '#leader_networks' "$etc/return-leader")"; fi

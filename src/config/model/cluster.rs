@@ -8,6 +8,7 @@ use crate::core::topology::{
     ClusterName, Domain, PeerAddressError, Scheme, Server, Topology, TopologyError, raft_timing,
 };
 use crate::etcd::certificates::Serial;
+use crate::etcd::replaced_cluster::TokenDigest;
 use crate::etcd::snapshot::series::Series;
 
 use super::serials::serials_of_entries;
@@ -62,6 +63,14 @@ impl ClusterModel {
     /// `None` if a `cluster` argument lacks it.
     pub fn series(&self) -> Option<Series> {
         Series::parse(self.snapshot_series.as_deref()?)
+    }
+
+    /// The tokens that recoveries and rollbacks have replaced. The cluster's own is never among them, since its members
+    /// would stop each other.
+    pub fn replaced_tokens(&self) -> impl Iterator<Item = TokenDigest> {
+        let own = TokenDigest::new(&self.name, self.token());
+        let digests = self.replaced_tokens.iter().flatten().flatten().filter_map(|text| TokenDigest::parse(text));
+        digests.filter(move |digest| *digest != own)
     }
 
     /// How long the members' certificates are valid. `None` if they last as long as their CA.

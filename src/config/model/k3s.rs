@@ -83,6 +83,7 @@ impl K3sClusterModel {
     /// and k3s share. A client for it must reach members by address.
     pub fn embedded_etcd_as_cluster_model(&self) -> ClusterModel {
         ClusterModel {
+            replaced_tokens: None,
             founded_empty_at: None,
             snapshot_series: None,
             default_data_dir: None,

@@ -70,6 +70,8 @@ attributes! {
         /// rolls back a healthy cluster. See
         /// [Recovery and Rollback](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/resources/cluster.md#recovery-and-rollback).
         recovery: RecoveryModel,
+        /// Internal. A digest of each token that a recovery or a rollback has replaced.
+        pub replaced_tokens: Option<Vec<Option<String>>> [computed],
         /// The snapshot that the cluster was restored from, or last rolled back to. Null if there was none.
         pub restored: Option<RestoredSnapshot> [computed, use_state_for_unknown],
         /// When the cluster was bootstrapped without data, in RFC 3339 format. Null if it was restored or adopted, or

@@ -51,6 +51,8 @@ prepare() {
   rm -f "$config" "$etc/snapshot-begun.yaml" || exit 1
   put_names
   pair_certificates
+  # The service that looks for a replacement of the cluster reads the token as the member's user.
+  chmod a+r "$etc/token" 2>/dev/null
   if has_log "$data"; then
     drop_permits
     standing=etcd.yaml
@@ -82,7 +84,13 @@ refuse_empty() {
   exit "$refused"
 }
 
+refuse_replaced() {
+  echo "etcd of the cluster $cluster is not started: a recovery or a rollback has replaced this member's cluster, as one of its former peers has proved. The member could form a second cluster, whose writes the new one never gets. Its data is untouched. To run it anyway, rename $data/member/replaced to $data/member/run-anyway, and start the service." >&2
+  exit "$refused"
+}
+
 run() {
+  [ ! -e "$data/member/replaced" ] || refuse_replaced
   if [ -L "$config" ]; then
     [ -s "$config" ] || refuse_empty "its configuration in $etc"
     [ -s "$1" ] || refuse_empty "the program $1"

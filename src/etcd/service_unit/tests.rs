@@ -97,6 +97,17 @@ fn the_config_that_forces_a_raft_snapshot_is_used_once() {
 }
 
 #[test]
+fn a_replaced_member_starts_only_after_its_mark_is_renamed() {
+    let machine = FakeServer::new();
+    machine.create_wal_file();
+    let [mark, consent] = ["member/replaced", "member/run-anyway"].map(|name| machine.layout.data_dir().join(name));
+    fs::write(&mark, "").unwrap();
+    assert!(machine.start_member().unwrap_err().contains(&format!("rename {mark} to {consent}")));
+    fs::rename(mark, consent).unwrap();
+    assert_eq!(machine.start_member().as_deref(), Ok("existing"));
+}
+
+#[test]
 fn an_empty_configuration_or_binary_is_not_started() {
     let machine = FakeServer::new();
     machine.write_start_permit(&machine.layout.etc_dir().join("founding-permit"));

@@ -9,6 +9,17 @@ is_anothers() {
   if [ -z "$named" ] || [ "$named" = "$2" ]; then return 1; fi
   tell anothers "$named"
 }
+# remove_replacement_watch CLUSTER: removes the service of `etcd/replaced_cluster.rs`. Safe to repeat.
+remove_replacement_watch() {
+  if has_unit_or_mask "etcd-replaced@$1.service"; then
+    service_retire "etcd-replaced@$1.service"
+    unit_remove "etcd-replaced@$1.service"
+    # The removal of the member's unit reloads anyway.
+    has_unit "etcd-$1.service" || services_reload
+    service_reset "etcd-replaced@$1.service"
+  fi
+  remove_files "/etc/etcd/$1/stop-if-replaced"
+}
 # rest_member CLUSTER MODE: stops the member of this cluster on this server, and leaves everything of it where it is; the call that takes the
 # cluster away does to its data as MODE says. Answers `rests` if there is data. A leader that looks for a successor is not waited for
 # long: every member of the cluster is being stopped.

@@ -57,18 +57,18 @@ pub struct Unit {
     unit_section_lines: String,
     type_section_name: &'static str,
     type_section_lines: String,
-    wanted_by: &'static str,
+    wanted_by: String,
     has_install_section: bool,
 }
 
 impl Unit {
-    fn new(description: impl Display, type_section_name: &'static str, wanted_by: &'static str) -> Self {
+    fn new(description: impl Display, type_section_name: &'static str, wanted_by: &str) -> Self {
         Self {
             header: MANAGED_BY_TERRAFORM_HEADER,
             unit_section_lines: format!("Description={description}\n"),
             type_section_name,
             type_section_lines: String::new(),
-            wanted_by,
+            wanted_by: wanted_by.to_owned(),
             has_install_section: false,
         }
     }
@@ -113,6 +113,12 @@ impl Unit {
     /// Adds an `[Install]` section, so that the unit can be enabled to start at boot.
     pub fn start_at_boot(self) -> Self {
         Self { has_install_section: true, ..self }
+    }
+
+    /// Lets the enabled unit start, stop and restart with `service`, which does not wait for it. With OpenRC the unit
+    /// starts at boot instead.
+    pub fn start_and_stop_with(self, service: &str) -> Self {
+        Self { wanted_by: service.to_owned(), ..self }.start_at_boot().set_in_unit_section("PartOf", service)
     }
 
     /// Uses the shorter header comment that the units for k3s and for SSH links have.

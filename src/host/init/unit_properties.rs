@@ -35,6 +35,11 @@ impl<'a> UnitProperties<'a> {
         Self::from_keys_with_prefix(output, "reconnect.")
     }
 
+    /// Reads the state of the service that stops a replaced member, from the keys that begin with `replaced.`.
+    pub fn for_replacement_watch(output: &'a ScriptOutput) -> Self {
+        Self::from_keys_with_prefix(output, "replaced.")
+    }
+
     /// Reads the state of the service that ran a member before its adoption, from the keys that begin with `former.`.
     pub fn for_pre_adoption_service(output: &'a ScriptOutput) -> Self {
         Self::from_keys_with_prefix(output, "former.")

@@ -24,7 +24,7 @@ const DELAYED_COMMIT_CONFIG: &str = "{ \"backend-batch-interval\" = \"600s\", \"
 
 /// A script that removes a cluster's services and files from a server.
 pub(crate) const WIPE_CLUSTER_SCRIPT: &str = "systemctl disable --now etcd-reconnect@main; userdel etcd_reconnect; rm -rf /etc/etcd-reconnect /etc/systemd/system/etcd-reconnect@main.service; \
-    systemctl disable --now etcd-main etcd-hosts@main.path; userdel etcd-main; rm -rf /var/lib/etcd-members /etc/etcd /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.*; \
+    systemctl disable --now etcd-main etcd-hosts@main.path etcd-replaced@main; userdel etcd-main; rm -rf /var/lib/etcd-members /etc/etcd /etc/systemd/system/etcd-replaced@main.service /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.*; \
      systemctl daemon-reload; sed -i '/^# BEGIN etcd cluster/,/^# END etcd cluster/d' /etc/hosts";
 
 /// The HCL value of `recovery` from `survivor` without the members `lost`, with the required `accept_data_loss`
@@ -168,11 +168,12 @@ fn check_recovery_from_survivor(
     }
 
     if extent == TestExtent::Full {
-        // The old ones come back to life, even as a quorum of what they were: they are another cluster.
+        // The old ones come back to life, as a quorum of what they were.
         lab.power_on("b1")?;
         lab.power_on("c1")?;
         for host in ["b1", "c1"] {
-            eventually("the old member runs", || Ok(lab.exec(host, "pgrep -x etcd")?.success()))?;
+            let mark = "test -e /var/lib/etcd-members/main/member/replaced";
+            eventually("the old member stops itself", || Ok(lab.exec(host, mark)?.success()))?;
         }
         let writer = Writer::start(&lab, &HOSTS_AFTER_RECOVERY)?;
         eventually("the new one goes on beside them", || Ok(writer.acknowledged_count() > 300))?;

@@ -148,6 +148,9 @@ fn new_cas_shut_out_the_quorum_that_a_recovery_left_behind() -> Result<()> {
     let alone = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?.with_cluster("recovery", recovery);
     terraform.write_file("main.tf", &alone.render())?;
     terraform.run_with_codes("apply", &[])?.expect_warning("recovery-leaves-quorum", &["tls.ca_rotation"])?;
+    // A firewall keeps the old members from learning that they were replaced.
+    lab.close_port("b1", "a1", 2380)?;
+    lab.close_port("c1", "a1", 2380)?;
     lab.power_on_together(&hosts[1..])?;
     let old = lab.public_address("b1")?.context("no address")?;
     let put = format!(

@@ -4,11 +4,12 @@ user=$(sed -n 's/^User=//p' /etc/systemd/system/etcd-main.service 2>/dev/null)
 systemctl disable --now --quiet etcd-hosts@main.path 2>/dev/null
 systemctl stop etcd-hosts@main.service 2>/dev/null
 systemctl disable --now --quiet etcd-main.service 2>/dev/null
+systemctl disable --now --quiet etcd-replaced@main.service 2>/dev/null
 systemctl disable --now --quiet etcd-reconnect@main.service 2>/dev/null && userdel etcd_reconnect
 rm -rf /etc/systemd/system/etcd-reconnect@main.service /etc/etcd-reconnect
 rm -rf /etc/systemd/system/etcd-main.service /etc/etcd /var/lib/etcd /var/lib/etcd-members /tmp/install-member
 # The next provider must not find the units of this one, or the results that it keeps in /run.
-rm -rf /etc/systemd/system/etcd-hosts@main.* /run/terraform-provider-etcd.*
+rm -rf /etc/systemd/system/etcd-hosts@main.* /etc/systemd/system/etcd-replaced@main.service /run/terraform-provider-etcd.*
 if [ -n "$user" ]; then userdel "$user"; fi
 hosts=$(sed '/^# BEGIN etcd cluster main /,/^# END etcd cluster main/d' /etc/hosts)
 printf '%s\n' "$hosts" >/etc/hosts

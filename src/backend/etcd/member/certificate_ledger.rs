@@ -35,6 +35,11 @@ impl CertificateLedger {
         *revoked = std::mem::take(&mut *revoked).with(serials);
     }
 
+    /// Whether the plan shows that the certificates of an existing member may change.
+    pub(super) fn plan_may_reissue(&self) -> bool {
+        self.recorded.is_some()
+    }
+
     /// Whether the member's delete would revoke this certificate.
     pub(super) fn knows(&self, serial: &Serial) -> bool {
         self.recorded.as_ref().is_none_or(|recorded| recorded.contains(serial)) || self.issued().contains(serial)

@@ -51,6 +51,7 @@ pub(crate) struct ObservedMemberServer {
     pub tcp_retries2: Option<i64>,
     pub scheduled_snapshots: ObservedSnapshotSchedule,
     pub leader_timer_drift: Option<DriftKind>,
+    pub replacement_watch_drift: Option<DriftKind>,
     pub reconnect_service_state: ObservedReconnectService,
     /// The SHA-256 of each requested file that exists, by path.
     pub file_checksums: BTreeMap<String, String>,
@@ -124,6 +125,14 @@ impl ObservedMemberServer {
     }
 }
 
+/// The drift of a service that restarts by itself. One that keeps exiting has none, since no apply could repair it.
+fn service_drift(service: UnitProperties<'_>) -> Option<DriftKind> {
+    match service.is_enabled() {
+        true => service.is_stopped().then_some(DriftKind::UnitStopped),
+        false => Some(DriftKind::UnitNotEnabled),
+    }
+}
+
 /// Parses the output of the observing script.
 pub(crate) fn parse_observation(output: &ScriptOutput) -> ObservedMemberServer {
     let text = |key: &str| output.value(key).map(str::to_owned);
@@ -141,6 +150,7 @@ pub(crate) fn parse_observation(output: &ScriptOutput) -> ObservedMemberServer {
         tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
         scheduled_snapshots: ObservedSnapshotSchedule::from_output(output),
         leader_timer_drift: timer_drift(UnitProperties::for_leader_timer(output)),
+        replacement_watch_drift: service_drift(UnitProperties::for_replacement_watch(output)),
         reconnect_service_state: ObservedReconnectService::from_output(output),
         file_checksums: output
             .values("file")

@@ -1,7 +1,7 @@
 # Observes the member on this server. Changes nothing. Given: cluster, data, other_data (or empty), unit, ports, binary, sum_can_wait, other_place, obstacles, files, with_key,
 # other_paths (whose owners and modes count, besides those of the files),
 # head (how many bytes of its log say whose it is), read_log (also if it runs), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), wakes_drive, schedule (where it is to be
-# seen whether something is in the way of it), reader, leader_timer (or empty), hex_port (its peer port as /proc has it, or empty).
+# seen whether something is in the way of it), reader, leader_timer (or empty), watch, hex_port (its peer port as /proc has it, or empty).
 # Forks are dear on a small server, so loops do without them where they can.
 etc=/etc/etcd/$cluster
 await_start "$unit" "$etc" "$data"
@@ -47,7 +47,8 @@ shown=unit failed_watcher='' watcher=etcd-hosts@$cluster
 while IFS= read -r line; do
   case $shown.$line in
     unit.) shown=timer; continue ;;
-    timer.) shown=path; continue ;;
+    timer.) shown=replaced; continue ;;
+    replaced.) shown=path; continue ;;
     path.) shown=service; continue ;;
     unit.MainPID=*) main=${line#MainPID=} ;;
     path.ActiveState=failed | service.ActiveState=failed) failed_watcher=${failed_watcher:-$shown}; continue ;;
@@ -55,7 +56,7 @@ while IFS= read -r line; do
   esac
   tell "$shown.${line%%=*}" "${line#*=}"
 done <<END
-$(service_values MainPID,ActiveState,SubState,Result,UnitFileState,NRestarts,ExecMainStartTimestampMonotonic "$unit" "$timer" "$watcher.path" "$watcher.service" 2>/dev/null)
+$(service_values MainPID,ActiveState,SubState,Result,UnitFileState,NRestarts,ExecMainStartTimestampMonotonic "$unit" "$timer" "$watch" "$watcher.path" "$watcher.service" 2>/dev/null)
 END
 if [ -n "$failed_watcher" ]; then
   watcher=$watcher.$failed_watcher

@@ -22,6 +22,7 @@ mod recovery;
 mod refresh;
 pub(crate) mod refusals;
 pub mod renamed_servers;
+mod replaced_tokens;
 mod restore_plan;
 mod schema;
 mod snapshot_rollback;

@@ -7,7 +7,7 @@ use super::certificate_authorities::RotationContext;
 use super::refusals::ClusterRefusal;
 use super::{
     ClusterResource, outdated_state, planned_attributes, preflight_measurements, recovery, renamed_servers,
-    restore_plan, snapshot_rollback,
+    replaced_tokens, restore_plan, snapshot_rollback,
 };
 use crate::blocks::ownership::bootstrap_status::{refresh_found_all_data_lost, with_known_bootstrap_phase};
 use crate::blocks::ownership::outdated_state::record_servers_in_state_and_plan;
@@ -76,6 +76,7 @@ impl ClusterResource {
         .await;
         let (recovery, recovery_diagnostics) = recovery::plan_recovery(prior_state, &mut planned, config);
         value_diagnostics.append(recovery_diagnostics);
+        value_diagnostics.extend(replaced_tokens::plan(prior_state, &mut planned, recovery.as_ref()));
         if intent != Destroy {
             match snapshot_rollback::plan_rollback(&self.connections, prior_state, &mut planned).await {
                 Ok(Some((snapshot, warnings))) => {

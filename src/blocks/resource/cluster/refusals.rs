@@ -256,8 +256,8 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                 invalid_recovery_error(detail).at(CLUSTER.recovery().lost())
             }
             ClusterRefusal::RecoveryKeepsOldToken => {
-                let detail = "The configuration has a `recovery` block, but `token` is still the token of the old cluster. The recovered cluster needs \
-                    a token of its own, so that no member of the old cluster can rejoin it. Set `token` to a different value, and run the command again.";
+                let detail = "The configuration has a `recovery` block, but `token` is one that the cluster has or has had. The recovered cluster needs \
+                    a token of its own, which tells its members from the old ones. Set `token` to a new value, and run the command again.";
                 Diagnostic::error("A recovery needs a new token", detail).at(CLUSTER.token())
             }
         };

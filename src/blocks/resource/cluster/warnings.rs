@@ -348,8 +348,8 @@ impl From<Warning<'_>> for Diagnostic {
                     None => "If new machines have taken the names of servers, the old machines may be".to_owned(),
                 };
                 let detail = format!(
-                    "{subject} a quorum of the old cluster. If they come back, they accept writes again, from the same clients and \
-                     with the same certificates. That would be a split brain: two clusters with different data. Delete those machines, or run this \
+                    "{subject} a quorum of the old cluster. If they come back, they stop themselves only once they reach the new cluster. \
+                     Until then they accept writes from your clients, which the new cluster never gets. Delete those machines, or run this \
                      as root on each of them before clients can reach it:\n\n  {}\n\nIf you can do neither, rotate the CAs after the recovery \
                      (`tls.ca_rotation`). See \"Shut the old members out\" in the guide \"Disaster recovery\".",
                     crate::host::manual_commands::stop_and_disable_on_any_init_system(&[format!("etcd-{cluster}")])

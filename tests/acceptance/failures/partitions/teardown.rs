@@ -26,10 +26,10 @@ fn assert_no_leftovers(lab: &Lab, hosts: &[&str]) -> Result<()> {
 }
 
 /// The commands that a destroy advises for an unreachable server.
-const ADVISED_CLEANUP_SCRIPT: &str = "systemctl disable --now etcd-main.service etcd-hosts@main.path; \
+const ADVISED_CLEANUP_SCRIPT: &str = "systemctl disable --now etcd-main.service etcd-hosts@main.path etcd-replaced@main; \
     systemctl disable --now etcd-reconnect@main; userdel etcd_reconnect; rm -r /etc/etcd-reconnect /etc/systemd/system/etcd-reconnect@main.service; \
     rm -r /etc/etcd/main /usr/bin/etcdctl-main /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.service \
-    /etc/systemd/system/etcd-hosts@main.path; systemctl daemon-reload; systemctl reset-failed; \
+    /etc/systemd/system/etcd-hosts@main.path /etc/systemd/system/etcd-replaced@main.service; systemctl daemon-reload; systemctl reset-failed; \
     userdel etcd-main; sed '/^# BEGIN etcd cluster main/,/^# END etcd cluster main/d' /etc/hosts >/root/hosts && cat /root/hosts >/etc/hosts";
 
 /// The servers of site B run their scripts, but their responses are lost.

@@ -23,10 +23,11 @@ use crate::core::membership::member::file_access::{FileKind, ManagedFile};
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::{Domain, PeerAddressError, Topology};
 use crate::etcd::certificates::{
-    CertificateError, ETCD_ROOT_USER, ExpiringSerials, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, are_all_expired, parse,
-    renewal_reason, share_a_certificate, was_issued_for_other_lifetime,
+    CertificateError, ETCD_ROOT_USER, ExpiringSerials, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, are_all_expired,
+    ca_suitability, parse, renewal_reason, share_a_certificate, was_issued_for_other_lifetime,
 };
 use crate::etcd::layout::Layout;
+use crate::etcd::replaced_cluster::TokenDigest;
 use crate::etcd::version::Version;
 use crate::input::text_before_unended_block;
 
@@ -178,6 +179,8 @@ struct DesiredLeafCertificate {
     file_stem: &'static str,
     kinds: LeafFileKinds,
     request: LeafRequest,
+    /// The names that stop the members of replaced clusters. They are no drift, since adding one needs the CA's key.
+    replacement_names: Vec<String>,
 }
 
 fn desired_leaf_certificates(
@@ -194,14 +197,18 @@ fn desired_leaf_certificates(
         file_stem,
         kinds: MEMBER_LEAF,
         request: request.with_lifetime(lifetime),
+        replacement_names: Vec::new(),
     };
     Ok([
-        leaf(
-            CERTIFICATES.peer().attribute_name(),
-            "peer",
-            LeafRequest::for_incoming_peers(server, domain, version.nearest_known_minor())
-                .with_extra_names_and_addresses(hosts),
-        ),
+        DesiredLeafCertificate {
+            replacement_names: member.cluster.replaced_tokens().map(|digest| digest.dns_name(domain)).collect(),
+            ..leaf(
+                CERTIFICATES.peer().attribute_name(),
+                "peer",
+                LeafRequest::for_incoming_peers(server, domain, version.nearest_known_minor())
+                    .with_extra_names_and_addresses(hosts),
+            )
+        },
         leaf(CERTIFICATES.peer_client().attribute_name(), "peer-client", LeafRequest::for_outgoing_peers(name)),
         leaf(
             CERTIFICATES.client().attribute_name(),
@@ -230,10 +237,22 @@ pub(crate) fn leaf_requests_with_issuers(
     let cas = member.cluster.certificate_authorities.as_ref();
     let leaves = desired_leaf_certificates(member, topology, version, &[])?.into_iter();
     let issuer = |leaf: &DesiredLeafCertificate| cas.map(|cas| leaf.issuing_ca(cas).certificate.clone());
-    Ok(leaves.map(|leaf| (leaf.request.clone(), issuer(&leaf))).collect())
+    Ok(leaves.map(|leaf| (leaf.request_with_replacement_names(), issuer(&leaf))).collect())
 }
 
 impl DesiredLeafCertificate {
+    fn request_with_replacement_names(&self) -> LeafRequest {
+        self.request.clone().with_extra_names_and_addresses(&self.replacement_names)
+    }
+
+    /// What to ask of this CA. Name constraints that exclude a replacement name would void the whole certificate.
+    fn request_for(&self, ca: &CaModel, now: OffsetDateTime) -> LeafRequest {
+        let request = self.request_with_replacement_names();
+        let is_permitted = self.replacement_names.is_empty()
+            || ca_suitability::find_ca_problem(&ca.certificate, std::slice::from_ref(&request), now).is_none();
+        if is_permitted { request } else { self.request.clone() }
+    }
+
     /// Adds this certificate to `certificates`: the server's if it is still good, and else a new one.
     fn keep_or_issue(
         &self,
@@ -261,6 +280,11 @@ impl DesiredLeafCertificate {
                 was_issued_for_other_lifetime(installed, self.request.lifetime, &issuer)
             }) && signer().is_ok()
         };
+        let request = self.request_for(ca, now);
+        let lacks_names = || {
+            let has_name = |name| installed.as_ref().is_some_and(|installed| installed.dns_names.contains(name));
+            ledger.plan_may_reissue() && !request.dns_names.iter().all(has_name) && signer().is_ok()
+        };
         let serial = installed.as_ref().map(|installed| &installed.serial);
         let is_unrecorded = || serial.is_some_and(|serial| !ledger.knows(serial)) && signer().is_ok();
         let revoked = ledger.revoked().with(&observed.revocations.serials).without(&member.cluster.unrevoked_serials());
@@ -270,6 +294,7 @@ impl DesiredLeafCertificate {
             if is_rotating && signer().is_err() { Duration::ZERO } else { member.certificate_renewal_window() };
         if let LeafState::ValidUntil(expiry) = self.state_on_server(layout, ca, observed, &revoked, window)?
             && !lifetime_differs()
+            && !lacks_names()
             && !is_unrecorded()
         {
             certificates.expiry_by_certificate_kind.insert(self.expiry_attribute_key, expiry);
@@ -277,8 +302,8 @@ impl DesiredLeafCertificate {
             return Ok(());
         }
 
-        let issue = || Ok::<_, DesiredFilesError>(signer()?.issue(&self.request, now)?);
-        let issued = ledger.issue_once(stem, &self.request, issue)?;
+        let issue = || Ok::<_, DesiredFilesError>(signer()?.issue(&request, now)?);
+        let issued = ledger.issue_once(stem, &request, issue)?;
         let has_expired = installed.is_some_and(|installed| installed.not_after <= now);
         certificates.expiry_by_certificate_kind.insert(self.expiry_attribute_key, parse(&issued.cert_pem)?.not_after);
         certificates.leaf_pems_by_file_name.insert(stem.to_owned(), issued.cert_pem.clone());
@@ -321,7 +346,7 @@ impl DesiredLeafCertificate {
         if !observed.file_checksums.contains_key(&key_path) {
             return Ok(LeafState::Drifted(key_path, DriftKind::CertificateMissing.into()));
         }
-        let Ok(info) = parse(pem) else {
+        let Ok(mut info) = parse(pem) else {
             let difference =
                 DriftEntry::with_detail(DriftKind::CertificateNeedsRenewal, "the file is not a valid certificate");
             return Ok(LeafState::Drifted(certificate_path, difference));
@@ -330,6 +355,7 @@ impl DesiredLeafCertificate {
             let difference = DriftEntry::with_detail(DriftKind::CertificateNeedsRenewal, "the certificate is revoked");
             return Ok(LeafState::Drifted(certificate_path, difference));
         }
+        info.dns_names.retain(|name| TokenDigest::from_dns_name(name).is_none());
         Ok(match renewal_reason(&info, &self.request, &issuer, clock::now(), window) {
             None => LeafState::ValidUntil(info.not_after),
             Some(reason) => LeafState::Drifted(

@@ -9,6 +9,7 @@ pub(crate) mod leader_timer;
 mod metrics;
 pub(crate) mod pre_adoption_service;
 pub(crate) mod reconnect_service;
+mod replacement_watch;
 mod revocations;
 pub(super) mod scheduled_snapshots;
 pub(super) mod service_unit;
@@ -34,7 +35,7 @@ use crate::host::Script;
 /// All parts of a member, in the order of their writes, which decides what a power cut leaves. An apply first writes
 /// the [`PartDifferences::desired_files`] of all parts, and then runs the steps of each [`InstallStage`]. So the
 /// configuration and the guard are on the disk before the certificates, and a timer starts only after those.
-pub(super) const MEMBER_PARTS: [&dyn MemberPart; 12] = [
+pub(super) const MEMBER_PARTS: [&dyn MemberPart; 13] = [
     &etcd_binary::BinaryPart,
     &configuration::ConfigurationPart,
     &service_unit::ServiceUnitPart,
@@ -47,6 +48,7 @@ pub(super) const MEMBER_PARTS: [&dyn MemberPart; 12] = [
     &scheduled_snapshots::SnapshotsPart,
     &leader_timer::LeaderTimerPart,
     &reconnect_service::ReconnectServicePart,
+    &replacement_watch::ReplacementWatchPart,
 ];
 
 /// A piece of a member's installation on its server, such as its configuration file, certificates or service unit.
