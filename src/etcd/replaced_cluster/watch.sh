@@ -27,7 +27,7 @@ has_name() {
 # entered before the token was read.
 ask() {
   cd "$data/member" 2>/dev/null || return
-  { IFS= read -r token <"$etc/token"; } 2>/dev/null || return
+  { read -r token <"$etc/token"; } 2>/dev/null || return
   digest=$(printf '%s\n' "$cluster" "$token" | sha256sum | cut -c 1-32)
   has_name "${1#*/}" "replaces.$digest.$domain" || return
   echo "The server at ${1#*/} belongs to a cluster that has replaced this member's. Stopping the member."

@@ -85,7 +85,7 @@ refuse_empty() {
 }
 
 refuse_replaced() {
-  echo "etcd of the cluster $cluster is not started: a recovery or a rollback has replaced this member's cluster, as one of its former peers has proved. The member could form a second cluster, whose writes the new one never gets. Its data is untouched. To run it anyway, rename $data/member/replaced to $data/member/run-anyway, and start the service." >&2
+  echo "etcd of the cluster $cluster is not started: a recovery or a rollback has replaced this member's cluster, as one of its former peers has proved. The member could form a second cluster, whose writes the new one never gets. Its data is untouched. To run it anyway, rename $data/member/replaced to $data/member/run-anyway, and start the service (with OpenRC, zap it first)." >&2
   exit "$refused"
 }
 

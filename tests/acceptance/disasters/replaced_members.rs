@@ -62,14 +62,14 @@ fn check_returning_members_stop(test: &str, version: &str) -> Result<()> {
     ensure!(member_start_times(&lab, &["a1"])? == started);
 
     // They need no further answer to stay stopped.
-    lab.power_off("a1")?;
-    lab.power_cycle("b1")?;
+    lab.power_off_together(&["a1", "b1"])?;
+    lab.power_on("b1")?;
     wait_for_refusal(&lab, "b1")?;
     lab.power_on("a1")?;
 
     let advice = format!("mv {DATA}/replaced {DATA}/run-anyway");
     run_on(&lab, "b1", &format!("{advice} && systemctl start etcd-main"))?;
-    run_on(&lab, "c1", &format!("{advice} && rc-service etcd-main restart"))?;
+    run_on(&lab, "c1", &format!("{advice} && rc-service etcd-main zap start"))?;
     eventually("the old cluster has its data", || Ok(!run_etcdctl(&lab, "b1", "get kept")?.is_empty()))?;
     assert_members_are_spared(&lab, &HOSTS)
 }
@@ -95,7 +95,7 @@ fn a_rollback_stops_only_the_machine_from_an_old_image() -> Result<()> {
         let configuration = Configuration::new(&lab, &HOSTS, "3.7.3")?.with_cluster("token", hcl_string(token));
         Ok(configuration.with_cluster("recovery", recovery).render())
     };
-    let (first_token, files) = (" it's \"the\" first \\ ", "etc/etcd var/lib/etcd-members");
+    let (first_token, files) = ("$is \\ \"the\" first", "etc/etcd var/lib/etcd-members");
     terraform.write_config_and_init(&of(first_token, "null")?)?;
     terraform.apply()?;
     save_snapshot(&lab, &terraform, "saved.db")?;

@@ -118,6 +118,17 @@ impl Machine<'_> {
         Ok(())
     }
 
+    /// A guard that refuses a start on purpose exits with 78, which is no fault of the boot.
+    fn check_failed_units(&self) -> Result<()> {
+        let script = r#"systemctl --failed --no-legend --plain | while read -r unit rest; do
+            [ "$(systemctl show -p ExecMainStatus --value "$unit")" = 78 ] || echo "$unit $rest"; done"#;
+        let failed = self.exec(script, b"")?.stdout;
+        if !failed.is_empty() {
+            bail!("{} booted with failed units:\n{failed}", self.spec.name);
+        }
+        Ok(())
+    }
+
     /// Waits until the host has booted, its sshd included; `not` is a process 1 that doesn't count (the one before a
     /// reboot).
     pub(crate) fn wait_until_up(&self, not: Option<u32>) -> Result<()> {
@@ -137,11 +148,7 @@ impl Machine<'_> {
                 output = run(self.nsenter_command(leader).args(["sh", "-c", condition]), b"")?.stdout;
                 match output.trim() {
                     "running" => return Ok(()),
-                    "degraded" => bail!(
-                        "{} booted with failed units:\n{}",
-                        self.spec.name,
-                        self.exec("systemctl --failed --no-legend", b"")?.stdout
-                    ),
+                    "degraded" => return self.check_failed_units(),
                     _ => {}
                 }
             }
