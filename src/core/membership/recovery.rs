@@ -3,6 +3,7 @@
 //!
 #![doc = include_str!("recovery.md")]
 
+pub(crate) mod best_survivor;
 pub mod configured_route;
 pub mod listeners;
 pub mod snapshot_rollback;
@@ -46,6 +47,8 @@ pub struct ServerStateForRecovery {
     pub reported_voters: Option<MembersOwnVoterReport>,
     /// The key-value revision that the server's member reports; `None` if it reports none.
     pub revision: Option<i64>,
+    /// The commit index in the member's status; `None` if it reports none.
+    pub commit_index: Option<u64>,
     /// A mount point inside the member's data, which prevents renaming that data.
     pub mount_point_inside_data_dir: Option<String>,
     pub read_only_disk: Option<String>,
@@ -111,6 +114,17 @@ pub enum RecoveryRefusal {
         /// How the members can get their quorum back.
         remedy: Remedy,
     },
+    /// The server's member has committed entries that the survivor lacks.
+    #[strum(serialize = "survivor-behind")]
+    AheadOfSurvivor {
+        index: u64,
+        survivor_index: u64,
+        /// The server with the highest commit index.
+        best_server: String,
+    },
+    /// The server has data, which could not be compared with the survivor's for this reason.
+    #[strum(serialize = "index-unreadable")]
+    CommitIndexUnreadable(String),
     /// A disk is mounted at this path inside the member's data.
     #[strum(serialize = "disk-in-data")]
     MountPointInsideData(String),
@@ -138,6 +152,14 @@ pub enum RecoveryRefusal {
         free_bytes: u64,
         needed_bytes: u64,
     },
+}
+
+impl RecoveryRefusal {
+    /// Whether this comes from the comparison with the survivor, so that the recovery can go on without the server's
+    /// data.
+    pub fn protects_newer_writes(&self) -> bool {
+        matches!(self, Self::AheadOfSurvivor { .. } | Self::CommitIndexUnreadable(_))
+    }
 }
 
 impl fmt::Display for RecoveryRefusal {
@@ -200,6 +222,16 @@ impl fmt::Display for RecoveryRefusal {
             RecoveryRefusal::NotEnoughFreeSpace { free_bytes, needed_bytes } => write!(
                 f,
                 "has {free_bytes} bytes free for its data, and needs {needed_bytes}, since the old data is kept. Free space on that disk, and apply again"
+            ),
+            RecoveryRefusal::AheadOfSurvivor { index, survivor_index, best_server } => write!(
+                f,
+                "has writes that the survivor lacks: its commit index is {index}, and the survivor's is {survivor_index}. Set `survivor = {best_server:?}`, \
+                 put that name into `accept_data_loss` too, and apply again"
+            ),
+            RecoveryRefusal::CommitIndexUnreadable(reason) => write!(
+                f,
+                "may have writes that the survivor lacks, but its commit index could not be read. If you can, repair its member and apply again. The \
+                 cause: {reason}"
             ),
             RecoveryRefusal::BelongsToOtherCluster(None) => f.write_str("holds data of an unknown cluster"),
             RecoveryRefusal::SurvivorCannotStart(cause) => write!(

@@ -219,7 +219,7 @@ impl fmt::Display for Remedy {
                     required_recovery_acknowledgement(cluster, survivor, lost_servers)
                 )?;
                 if survivors.len() > 1 {
-                    write!(f, "Replace both <survivor> placeholders with the server that has the newest data among {}. ", survivors.join(", "))?;
+                    write!(f, "Replace both <survivor> placeholders with one of {}. The apply names a better one if there is any. ", survivors.join(", "))?;
                 }
                 if !lost_servers.is_empty() {
                     f.write_str(

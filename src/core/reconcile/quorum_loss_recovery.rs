@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::backend_traits::Cause;
 use super::cleanup::ServerFailure;
 use super::pauses::PauseCounter;
+use crate::membership::recovery::best_survivor::{CommitIndexes, OtherMembers};
 use crate::membership::recovery::{self, ObservedServer, RecoveryDecision, RecoveryRefusal, RecoveryRequest};
 
 /// Performs the steps of a recovery from quorum loss, and makes no decisions. An error says why a step failed on the
@@ -22,12 +23,18 @@ pub trait Backend: Sync {
         request: &RecoveryRequest,
         servers: &BTreeSet<String>,
     ) -> impl Future<Output = BTreeMap<String, ServerFailure>> + Send;
+    /// Starts the members on these servers like the survivor, and returns the commit index in the log of each.
+    fn start_and_read_commit_indexes(
+        &self,
+        request: &RecoveryRequest,
+        servers: &BTreeSet<String>,
+    ) -> impl Future<Output = BTreeMap<String, Result<u64, StepError>>> + Send;
     /// Makes the survivor apply its write-ahead log to its database. After a crash, acknowledged writes may exist only
     /// in the log.
     fn replay_survivor_wal(
         &self,
         request: &RecoveryRequest,
-    ) -> impl Future<Output = Result<Self::WalReplayProcess, StepError>> + Send;
+    ) -> impl Future<Output = Result<WalReplay<Self::WalReplayProcess>, StepError>> + Send;
     /// Creates a single-member cluster from the survivor's database, and starts it.
     fn rebuild_from_survivor(
         &self,
@@ -38,6 +45,13 @@ pub trait Backend: Sync {
         &self,
         request: &RecoveryRequest,
     ) -> impl Future<Output = Result<(), StepError>> + Send;
+}
+
+/// A finished replay of the survivor's write-ahead log.
+pub struct WalReplay<P> {
+    pub process: P,
+    /// `None` if an earlier attempt has rebuilt the data, so that nothing was replayed.
+    pub commit_index: Option<u64>,
 }
 
 /// Why a step of a recovery or a rollback failed on the first server of the new cluster.
@@ -69,7 +83,7 @@ impl StepError {
 #[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case", prefix = "recovery-")]
 pub enum RecoveryError {
-    /// Safety rules forbid the recovery, for the reasons given for each server. Nothing was changed.
+    /// Safety rules forbid the recovery, for the reasons given for each server. No data was moved.
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
     /// The members on these servers could not be stopped, and may still be running. The survivor's data was not
     /// touched.
@@ -95,20 +109,39 @@ pub async fn recover<B: Backend>(
     pauses: &PauseCounter,
 ) -> Result<(), RecoveryError> {
     let mut finished_replay = None;
-    // A pause outdates the decision, but not the replay.
+    let mut indexes = CommitIndexes::default();
+    // A pause outdates the decision, but not the replay or an index.
     let (other_servers, replay) = loop {
         let watch = pauses.watch();
-        let other_servers = match recovery::decide_recovery(request, &backend.observe(request).await) {
+        let servers = backend.observe(request).await;
+        let other_servers = match recovery::decide_recovery(request, &servers) {
             RecoveryDecision::StopOtherMembersAndRecover(other_servers) => other_servers,
             RecoveryDecision::Refused(reasons) => return Err(RecoveryError::Refused(reasons)),
         };
         if watch.has_paused() {
             continue;
         }
+        indexes.record_statuses(&servers);
+        let mut others = OtherMembers::of(request, &servers);
+        for (server, result) in backend.start_and_read_commit_indexes(request, &others.to_start(&indexes)).await {
+            match result {
+                Ok(index) => indexes.record(&server, index),
+                Err(error) => others.record_failure(server, error.to_string()),
+            }
+        }
+        if watch.has_paused() {
+            continue;
+        }
+        others.check(&request.survivor, &indexes).map_err(RecoveryError::Refused)?;
+
         let replay = match finished_replay.take() {
             Some(replay) => replay,
             None => backend.replay_survivor_wal(request).await.map_err(RecoveryError::SurvivorStepFailed)?,
         };
+        if let Some(index) = replay.commit_index {
+            indexes.record(&request.survivor, index);
+        }
+        others.check(&request.survivor, &indexes).map_err(RecoveryError::Refused)?;
         if !watch.has_paused() {
             break (other_servers, replay);
         }
@@ -118,6 +151,9 @@ pub async fn recover<B: Backend>(
     if !failures.is_empty() {
         return Err(RecoveryError::StoppingOldMembersFailed(failures));
     }
-    backend.rebuild_from_survivor(request, replay).await.map_err(RecoveryError::SurvivorStepFailed)?;
+    backend.rebuild_from_survivor(request, replay.process).await.map_err(RecoveryError::SurvivorStepFailed)?;
     backend.wait_until_survivor_leads(request).await.map_err(RecoveryError::SurvivorStepFailed)
 }
+
+#[cfg(test)]
+mod tests;

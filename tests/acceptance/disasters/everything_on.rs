@@ -151,10 +151,6 @@ fn the_home_alone_recovers_while_the_store_is_down() -> Result<()> {
         Ok(run_etcdctl(&lab, HOME, "get --consistency=s app/state")?.contains("wanted"))
     })?;
     lab.power_off_together(&["a1", "c1"])?;
-    let choose =
-        PageSection::of_page("docs/guides/disaster-recovery.md", "Recover from quorum loss")?.next_block("shell")?;
-    lab.write_file(HOME, "/root/choose", choose.as_bytes())?;
-    ensure!(run_on(&lab, HOME, "timeout 60 sh /root/choose")?.contains("commit: "));
 
     deployment.terraform.set_environment("ETCD_ALLOW_UNREACHABLE", "true");
     // A home needs a relay.

@@ -76,12 +76,6 @@ resource "etcd_member" "this" {{
         Ok(self.terraform.run_with_codes("plan", &[])?.flat_text())
     }
 
-    /// Runs a shell block of the guide on a server, as the SSH user.
-    fn run_on_server(&self, host: &str, block: &str) -> Result<String> {
-        let script = format!("su admin -c {}", shell_quoted(block));
-        self.lab.exec(host, &script)?.ok().with_context(|| block.to_owned())
-    }
-
     fn assert_healthy_with_key(&self, hosts: &[&str], key: &str, value: &str) -> Result<u64> {
         for host in hosts {
             let found = run_etcdctl(self.lab, host, &format!("get --print-value-only {key}"))?;
@@ -97,10 +91,6 @@ resource "etcd_member" "this" {{
         let name = names.filter(|name| name.ends_with(".db")).max();
         Ok(format!("snapshots/{}", name.with_context(|| listing.to_owned())?))
     }
-}
-
-fn shell_quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Replaces the example snapshot file in a block of the guide with `file`.
@@ -143,9 +133,6 @@ fn the_disaster_recovery_guide_works_as_written() -> Result<()> {
     lab.power_off("c1")?;
     eventually("a1 has no leader", || Ok(run_etcdctl(&lab, "a1", "get kept").is_err()))?;
     survivor.assert_next_text_in(&reader.plan_text()?)?;
-    let output = reader.run_on_server("a1", &survivor.next_block("shell")?)?;
-    let committed = output.trim().rsplit(' ').next().and_then(|number| number.parse::<u64>().ok());
-    ensure!(committed.is_some_and(|number| number > 5), "{output}");
     reader.write_cluster(&survivor.next_block("terraform")?)?;
     let output = reader.run_locally(&survivor.next_block("shell")?)?;
     survivor.assert_next_text_in(&output)?;

@@ -48,7 +48,7 @@ pub(super) fn assert_has_test_key(lab: &Lab, hosts: &[&str]) -> Result<()> {
 /// A power cut can leave a database that is older than the last raft snapshot (kubernetes#88574).
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn members_with_damaged_files_do_not_block_a_recovery() -> Result<()> {
+fn a_recovery_goes_on_once_damaged_files_are_moved_aside() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("two-damaged")).only_hosts(&THREE_HOSTS).start()?;
     let usual =
         Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_member("config", r#"{ "snapshot-count" = "10" }"#);
@@ -89,6 +89,11 @@ fn members_with_damaged_files_do_not_block_a_recovery() -> Result<()> {
     let plan = terraform.run_with_codes("plan", &[])?.expect_warning("no-quorum", &["at the time of this plan"])?;
     let recovers = usual.clone().with_cluster("recovery", advised_recovery(&plan)?).render();
     terraform.write_file("main.tf", &recovers)?;
+    let named = ["Server b1", "Server c1"];
+    let refused = terraform.run_with_codes("apply", &[])?.expect_refusal("recovery-index-unreadable", &named)?;
+    for host in &THREE_HOSTS[1..] {
+        run_on(&lab, host, &advised_command(&refused, "mv -T")?)?;
+    }
     terraform
         .run_with_codes("apply", &[])?
         .expect_warning("cluster-recovered", &["Restart the clients that watch"])?
@@ -202,4 +207,42 @@ fn a_good_member_starts_once_the_corrupt_one_is_stopped() -> Result<()> {
     terraform.run_shell(&(step("-replace")? + " -auto-approve"))?.ok()?;
     assert_value_is_correct(&lab, &THREE_HOSTS)?;
     fixture.assert_healthy()
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_survivor_that_lags_is_refused_and_the_better_one_keeps_all_writes() -> Result<()> {
+    let hosts = ["a1", "a2", "b1", "c1"];
+    let staying = &hosts[..2];
+    let lab = LabSpec::standard(&lab_prefix("best-survivor")).only_hosts(&hosts).start()?;
+    let terraform = ClusterFixture::bootstrap(&lab, &hosts)?.terraform;
+    let count = |host| -> Result<usize> {
+        Ok(run_etcdctl(&lab, host, "get --consistency=s --keys-only --prefix late/")?.matches("late/").count())
+    };
+    run_on(&lab, "a1", "systemctl stop etcd-main")?;
+    eventually("the others take writes", || Ok(run_etcdctl(&lab, "a2", "put early yes").is_ok()))?;
+    // An entry's commit reaches the disk with the next entry.
+    run_on(&lab, "a2", "for n in $(seq 10); do etcdctl-main put late/$n yes; done; etcdctl-main put next yes")?;
+    lab.power_off_together(&hosts[2..])?;
+    eventually("a2 has no leader", || Ok(run_etcdctl(&lab, "a2", "get early").is_err()))?;
+
+    let recover_from = |survivor| {
+        let recovery = super::lost_quorum::recovery_hcl(survivor, &hosts[2..]);
+        let configuration = Configuration::new(&lab, staying, ETCD_VERSION)?.with_cluster("recovery", recovery);
+        terraform.write_file("main.tf", &configuration.render())?;
+        terraform.run_with_codes("apply", &[])
+    };
+    let assert_refused = || {
+        recover_from("a1")?.expect_refusal("recovery-survivor-behind", &["survivor = \"a2\"", "mv -T"])?;
+        let has_all_data = "cd /var/lib/etcd-members/main && test -d member/wal && ! ls -d member.before-*";
+        staying.iter().try_for_each(|host| run_on(&lab, host, has_all_data).map(drop))
+    };
+    // The index of a2 comes from its status, and then from its log. a1 gives its own the other way around.
+    assert_refused()?;
+    run_on(&lab, "a2", "systemctl kill --signal=KILL etcd-main; systemctl stop etcd-main")?;
+    assert_refused()?;
+
+    recover_from("a2")?.expect_warning("cluster-recovered", &[])?;
+    ensure!((count("a1")?, count("a2")?) == (10, 10));
+    terraform.assert_empty_plan()
 }

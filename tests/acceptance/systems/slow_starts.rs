@@ -5,7 +5,6 @@ use etcd_lab::{Lab, LabSpec};
 
 use crate::disasters::lost_quorum::recovery_hcl;
 use crate::harness::configuration::Configuration;
-use crate::harness::doc_page::PageSection;
 use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
 use crate::harness::observe::{run_etcdctl, run_on};
 use crate::lab_prefix;
@@ -65,13 +64,6 @@ fn a_recovery_waits_for_a_slow_survivor() -> Result<()> {
     let fixture = ClusterFixture::bootstrap(&lab, &hosts)?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
     lab.set_plugged("b1", false)?;
-
-    // The first start has logged the index 0.
-    delay_next_start(&lab, "a1", 15)?;
-    let commands =
-        PageSection::of_page("docs/guides/disaster-recovery.md", "Recover from quorum loss")?.next_block("shell")?;
-    let printed = run_on(&lab, "a1", &commands.replace("sudo ", ""))?;
-    ensure!(printed.contains("commit: ") && !printed.contains("commit: 0"), "{printed}");
 
     pause_next_start(&lab, "a1", 80)?;
     let recovered =

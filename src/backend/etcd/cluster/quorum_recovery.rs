@@ -11,7 +11,7 @@ use crate::core::membership::data::unmounted_disk;
 use crate::core::membership::member_state::StartFailure;
 use crate::core::membership::recovery::{ObservedServer, RecoveryRequest, ServerStateForRecovery};
 use crate::core::reconcile::cleanup::ServerFailure;
-use crate::core::reconcile::quorum_loss_recovery::{Backend, StepError};
+use crate::core::reconcile::quorum_loss_recovery::{Backend, StepError, WalReplay};
 use crate::core::topology::{DialResult, ServerName};
 use crate::etcd::api::Status;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
@@ -177,6 +177,7 @@ impl QuorumRecoveryBackend<'_> {
             free_bytes: reported_bytes(&data_facts, "free")
                 .map(|free| free.saturating_add(reported_bytes(&data_facts, "reclaimable").unwrap_or(0))),
             revision: None,
+            commit_index: None,
             adoption_is_unfinished: old_service
                 .is_adoption_unfinished(self.private_state.servers_done_with_adoption.contains(name)),
             reported_voters: None,
@@ -227,6 +228,8 @@ fn with_member_responses(
         return ObservedServer::Unreachable(unmounted_disk::unmounted_disk_advice(mount_point));
     }
     state.member.has_leader = status.as_ref().is_some_and(Status::has_leader);
+    // After a start, etcd reports 0 until it applies an entry.
+    state.commit_index = status.as_ref().map(|status| status.raft_index).filter(|index| *index > 0);
     state.revision = status.map(|status| status.revision);
     state.reported_voters = member_list.map(|list| list.membership_report);
     ObservedServer::Reachable(state)
@@ -247,7 +250,21 @@ impl Backend for QuorumRecoveryBackend<'_> {
         self.stop_members_and_move_data_aside(names, &request.new_token, None).await
     }
 
-    async fn replay_survivor_wal(&self, request: &RecoveryRequest) -> Result<Self::WalReplayProcess, StepError> {
+    async fn start_and_read_commit_indexes(
+        &self,
+        request: &RecoveryRequest,
+        names: &BTreeSet<String>,
+    ) -> BTreeMap<String, Result<u64, StepError>> {
+        let starts = names.iter().map(|name| async move {
+            (name.clone(), survivor_rebuild::start_and_read_commit_index(self, request, name).await)
+        });
+        join_all(starts).await.into_iter().collect()
+    }
+
+    async fn replay_survivor_wal(
+        &self,
+        request: &RecoveryRequest,
+    ) -> Result<WalReplay<Self::WalReplayProcess>, StepError> {
         survivor_rebuild::replay_raft_log(self, request).await
     }
 

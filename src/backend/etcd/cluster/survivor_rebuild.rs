@@ -14,13 +14,13 @@ use crate::core::membership::member::start::{ObservedStart, ProcessWork};
 use crate::core::membership::recovery::{LogReplayProgress, RECOVERY_REVISION_BUMP, RecoveryRequest};
 use crate::core::reconcile::backend_traits::Cause;
 use crate::core::reconcile::deadline::{Deadline, ProgressClock, TimeLimit};
-use crate::core::reconcile::quorum_loss_recovery::StepError;
+use crate::core::reconcile::quorum_loss_recovery::{StepError, WalReplay};
 use crate::core::reconcile::start_watch::StartWatch;
 use crate::core::topology::Topology;
 use crate::etcd::api::{ApiTarget, HttpPageClient};
 use crate::etcd::binary_version;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
-use crate::etcd::layout::unit_name;
+use crate::etcd::layout::{Layout, unit_name};
 use crate::etcd::metrics::Metrics;
 use crate::etcd::restore::{RESTORE_DATA_FUNCTION, RESTORED_CLUSTER_TOKEN_FUNCTIONS};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
@@ -29,7 +29,7 @@ use crate::fleet::members::survey::QUERY_TIMEOUT;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
 use crate::fleet::servers::ports_in_use;
-use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment};
+use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment, manual_commands};
 
 /// The timeout for the survivor's log replay, and for the rebuild of its data, which reads and writes all of it once.
 const DATA_REBUILD_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -79,15 +79,49 @@ pub(crate) struct WalReplayProcess {
 pub(super) async fn replay_raft_log(
     backend: &QuorumRecoveryBackend<'_>,
     request: &RecoveryRequest,
-) -> Result<WalReplayProcess, StepError> {
+) -> Result<WalReplay<WalReplayProcess>, StepError> {
     let name = &request.survivor;
-    let host = backend.connect(name).await?;
     let script = backend.new_data_rebuild_script("replaying the survivor's raft log", &request.new_token);
-    let script = backend.add_steps_for_new_address(script, name).await?.include(REPLAY_RAFT_LOG_SCRIPT);
-    let output = host.run_checked(&script).await.map_err(StepError::backend)?;
+    let (host, output) = start_replay(backend, name, script).await?;
     wait_until_raft_log_is_applied(backend, &host, name, &output).await?;
     let pid = output.value("process").unwrap_or_default().to_owned();
-    Ok(WalReplayProcess { host, pid })
+    Ok(WalReplay { process: WalReplayProcess { host, pid }, commit_index: reported_commit_index(&output) })
+}
+
+pub(super) async fn start_and_read_commit_index(
+    backend: &QuorumRecoveryBackend<'_>,
+    request: &RecoveryRequest,
+    name: &str,
+) -> Result<u64, StepError> {
+    let script = backend.new_data_rebuild_script("reading the member's commit index", &request.new_token);
+    let (_, output) = start_replay(backend, name, script).await?;
+    reported_commit_index(&output).ok_or_else(|| StepError::backend("its data is not that of the old cluster"))
+}
+
+/// Restarts the member on the server `name`, and returns once it has opened its log.
+async fn start_replay(
+    backend: &QuorumRecoveryBackend<'_>,
+    name: &str,
+    script: Script,
+) -> Result<(Host, ScriptOutput), StepError> {
+    let host = backend.connect(name).await?;
+    let script = backend.add_steps_for_new_address(script, name).await?.include(REPLAY_RAFT_LOG_SCRIPT);
+    let output = host.run_checked(&script).await.map_err(StepError::backend)?;
+    Ok((host, output))
+}
+
+fn reported_commit_index(output: &ScriptOutput) -> Option<u64> {
+    output.value("committed")?.parse().ok()
+}
+
+/// The command with which a user stops a member, and renames its data as a recovery would.
+pub(crate) fn move_data_aside_command(layout: &Layout) -> String {
+    manual_commands::steps_to_paste(&[format!(
+        "{}; d=$(grep -s ^data-dir: {} | cut -d '\"' -f 2); d=${{d:-{}}}; mv -T $d/member $d/member.before-$(date -u +%Y%m%dT%H%M%SZ)",
+        manual_commands::stop_on_any_init_system(&format!("etcd-{}", layout.cluster())),
+        layout.config_file(),
+        layout.data_dir()
+    )])
 }
 
 pub(super) async fn rebuild_as_single_member_cluster(
@@ -191,7 +225,7 @@ async fn wait_until_raft_log_is_applied(
 ) -> Result<(), StepError> {
     let number = |key: &str| output.value(key).and_then(|text| text.parse::<u64>().ok());
     let (Some(committed_index), Some(raft_snapshot_index), Some(port)) =
-        (number("committed"), number("from"), number("port"))
+        (reported_commit_index(output), number("from"), number("port"))
     else {
         // An earlier run has already rebuilt the data.
         return Ok(());

@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
-use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
+use crate::backend::etcd::cluster::survivor_rebuild::{QuorumRecoveryBackend, move_data_aside_command};
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
 use crate::core::membership::data::loss_acknowledgement::{
@@ -366,7 +366,10 @@ fn refusal_errors(
         for reason in reasons {
             let _ = writeln!(text, "Server {server} {reason}.");
         }
-        text.push_str(attempt.state("This step changed nothing on any server."));
+        match cluster_layout(cluster).filter(|_| reasons.iter().any(RecoveryRefusal::protects_newer_writes)) {
+            Some(layout) => text.push_str(&give_up_data_advice(&layout, server)),
+            None => text.push_str(attempt.state("This step changed nothing on any server.")),
+        }
         if let Some(advice) = reasons.iter().find_map(|reason| other_cluster_data_advice(cluster, server, reason)) {
             text.push_str(&advice);
         }
@@ -386,12 +389,26 @@ fn refusal_errors(
     errors.collect()
 }
 
+fn cluster_layout(cluster: &str) -> Option<Layout> {
+    Layout::new(&ClusterName::parse(cluster).ok()?, None).ok()
+}
+
+/// The advice for a server whose data may be newer than the survivor's.
+fn give_up_data_advice(layout: &Layout, server: &str) -> String {
+    format!(
+        "This step moved no data. It restarted only members that reported no commit index, to read it from their logs.\n\nTo go on without the data \
+         on {server}, and lose the writes that only it has, run as root on {server}:\n\n  {}\n\nThen apply again. The command moves the data aside, \
+         and does not delete it.",
+        move_data_aside_command(layout)
+    )
+}
+
 /// The advice for a server that holds data of another cluster, or data without a token. `None` for any other refusal.
 fn other_cluster_data_advice(cluster: &str, server: &str, reason: &RecoveryRefusal) -> Option<String> {
     let RecoveryRefusal::BelongsToOtherCluster(token) = reason else {
         return None;
     };
-    let layout = ClusterName::parse(cluster).ok().and_then(|name| Layout::new(&name, None).ok())?;
+    let layout = cluster_layout(cluster)?;
     let token_advice = match token {
         Some(_) => String::new(),
         None => format!(

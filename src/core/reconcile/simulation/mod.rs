@@ -112,6 +112,7 @@ const EVENTS_SCENARIOS_MUST_COVER: &[&str] = &[
     "gone back",
     "recovered",
     "recovered as advised",
+    "recovery refused for other data",
     "member that can't start replaced",
     "left to another cluster",
     "reinstalled",

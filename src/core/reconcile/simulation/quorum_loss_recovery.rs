@@ -12,7 +12,7 @@ use super::shared_simulation::SharedSimulation;
 use crate::membership::recovery::voters_without_leader::MembersOwnVoterReport;
 use crate::membership::recovery::{ObservedServer, RecoveryRequest, ServerStateForRecovery};
 use crate::reconcile::cleanup::{FailureCause, ServerFailure};
-use crate::reconcile::quorum_loss_recovery::{Backend, StepError};
+use crate::reconcile::quorum_loss_recovery::{Backend, StepError, WalReplay};
 
 pub(super) struct RecoveryBackend<'a> {
     pub simulation: &'a SharedSimulation,
@@ -63,6 +63,8 @@ impl RecoveryBackend<'_> {
                     member: machine.observe_member(),
                     reported_voters: simulation.query_own_voter_report(server),
                     revision: None,
+                    // The members on odd servers give no status without a quorum, like etcd 3.4.
+                    commit_index: machine.data_if_running().filter(|_| server % 2 == 0).map(commit_index),
                     mount_point_inside_data_dir: None,
                     read_only_disk: None,
                     db_file_bytes: None,
@@ -79,6 +81,25 @@ impl RecoveryBackend<'_> {
             self.servers.iter().filter_map(|server| simulation.query_own_voter_report(*server)).collect();
         let voters = parse_server_names(reports.iter().filter_map(MembersOwnVoterReport::voters).flatten());
         self.servers.union(&voters).map(|server| (server_name(*server), observe(*server))).collect()
+    }
+
+    /// Restarts the member on `server`, and returns its commit index, unless its data is rebuilt.
+    async fn replay_log(&self, server: ServerId) -> Result<Option<u64>, StepError> {
+        let restart = |simulation: &mut Simulation| {
+            simulation.run_long_step("log replayed for a recovery");
+            let is_old =
+                simulation.machines[server].data.is_some_and(|data| data.cluster_index == self.old_cluster_index);
+            if is_old && let Err(violation) = simulation.restart_service(server) {
+                simulation.record_violation(violation);
+            }
+        };
+        self.run_script(server, restart).await?;
+        let machine = &self.simulation.lock().machines[server];
+        if machine.data.is_some_and(|data| data.cluster_index != self.old_cluster_index) {
+            return Ok(None);
+        }
+        let data = machine.data_if_running().ok_or_else(|| StepError::backend("it does not start"))?;
+        Ok(Some(commit_index(data)))
     }
 
     /// Simulates a script on `server`. The server may go down before the script has any effect, or before it reports
@@ -124,6 +145,13 @@ impl Backend for RecoveryBackend<'_> {
                 if voters(history.member_list()).filter(has_own_data).count() >= history.quorum_size() {
                     simulation.record_violation(format!("s{server} is fenced, and a quorum still has its data"));
                 }
+                let old_index = |server: ServerId| {
+                    let data = simulation.machines[server].intact_data();
+                    data.filter(|data| data.cluster_index == self.old_cluster_index).map(commit_index)
+                };
+                if old_index(server).zip(old_index(self.survivor)).is_some_and(|(own, survivors)| own > survivors) {
+                    simulation.record_violation(format!("s{server} is fenced, and is ahead of the survivor"));
+                }
                 let machine = &mut simulation.machines[server];
                 machine.set_process_state(ProcessState::Stopped);
                 machine.is_service_enabled = false;
@@ -137,23 +165,24 @@ impl Backend for RecoveryBackend<'_> {
         failures
     }
 
-    async fn replay_survivor_wal(&self, _: &RecoveryRequest) -> Result<(), StepError> {
-        let restart = |simulation: &mut Simulation| {
-            simulation.run_long_step("log replayed for a recovery");
-            let is_old = simulation.machines[self.survivor]
-                .data
-                .is_some_and(|data| data.cluster_index == self.old_cluster_index);
-            if is_old && let Err(violation) = simulation.restart_service(self.survivor) {
-                simulation.record_violation(violation);
-            }
-        };
-        self.run_script(self.survivor, restart).await?;
-        let machine = &self.simulation.lock().machines[self.survivor];
-        let is_rebuilt = machine.data.is_some_and(|data| data.cluster_index != self.old_cluster_index);
-        if !is_rebuilt && !machine.is_running() {
-            return Err(StepError::backend("it does not start"));
+    async fn start_and_read_commit_indexes(
+        &self,
+        _: &RecoveryRequest,
+        names: &BTreeSet<String>,
+    ) -> BTreeMap<String, Result<u64, StepError>> {
+        let mut indexes = BTreeMap::new();
+        for server in parse_server_names(names) {
+            let index = self
+                .replay_log(server)
+                .await
+                .and_then(|index| index.ok_or_else(|| StepError::backend("it has other data")));
+            indexes.insert(server_name(server), index);
         }
-        Ok(())
+        indexes
+    }
+
+    async fn replay_survivor_wal(&self, _: &RecoveryRequest) -> Result<WalReplay<()>, StepError> {
+        Ok(WalReplay { process: (), commit_index: self.replay_log(self.survivor).await? })
     }
 
     async fn rebuild_from_survivor(&self, _: &RecoveryRequest, _: ()) -> Result<(), StepError> {
@@ -197,6 +226,10 @@ impl Backend for RecoveryBackend<'_> {
         }
         Ok(())
     }
+}
+
+fn commit_index(data: &MemberData) -> u64 {
+    data.log_length as u64
 }
 
 pub(super) fn connection_lost(error: &StepError) -> ServerFailure {

@@ -12,6 +12,7 @@ mod faults;
 mod follow_remedies;
 mod lost_addresses;
 mod machine_faults;
+mod recovery_refusals;
 mod rollback;
 mod special_events;
 mod strategies;

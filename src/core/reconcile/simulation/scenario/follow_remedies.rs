@@ -255,7 +255,7 @@ impl ScenarioRunner {
         survivors: ServerSet,
         lost: ServerSet,
     ) -> Result<(), InvariantViolation> {
-        // The guide's command prints the commit index of a member that can read its log.
+        // The refusal of any other survivor names this one.
         let commit_index =
             |server: &ServerId| self.simulation().machines[*server].intact_data().map(|data| data.log_length);
         let survivor = survivors.into_iter().max_by_key(commit_index).ok_or("no survivor is named")?;

@@ -349,11 +349,11 @@ impl ScenarioRunner {
             new_token: self.last_cluster_token,
         };
 
-        let mut outcome = self.run_with_background_events(recover(&backend, &request, &self.pauses)).await?;
+        let mut outcome = self.recover_giving_up_other_data(&backend, &request).await?;
         if matches!(outcome, Err(quorum_loss_recovery::RecoveryError::SurvivorStepFailed(_))) {
             // "Apply again: the recovery continues from this step."
             self.completed_applies.set(self.completed_applies.get() + 1);
-            outcome = self.run_with_background_events(recover(&backend, &request, &self.pauses)).await?;
+            outcome = self.recover_giving_up_other_data(&backend, &request).await?;
         }
         self.log_event(|| format!("recovery from s{survivor}: {outcome:?}"));
         if outcome.is_ok() {
@@ -438,7 +438,7 @@ impl ScenarioRunner {
 
         self.remove_all_faults();
         lose_servers()?;
-        match self.run_with_background_events(recover(&backend, &request, &self.pauses)).await? {
+        match self.recover_giving_up_other_data(&backend, &request).await? {
             Ok(()) => self.simulation().count_event("recovered"),
             Err(_)
                 if self.quorum_has_intact_data()
