@@ -53,7 +53,7 @@ fn the_first_plan_refuses_what_the_configuration_decides() -> Result<()> {
     terraform.write_config_and_init(&base.render())?;
     let mut missed = Vec::new();
     for (name, value, advice) in [
-        ("data_dir", "\"/var/lib/etcd\"", "/srv/etcd"),
+        ("data_dir", "\"/var/lib/etcd\"", "/var/lib/etcd/<cluster>"),
         ("data_dir", "\"/home/etcd\"", "/srv/etcd"),
         ("binary", "{ host_path = \"/opt//etcd\" }", "components"),
         ("config", "{ client-cert-auth = false }", "etcd_client_certificate"),

@@ -9,7 +9,9 @@ use crate::config::schema::member::{BINARY, MEMBER};
 pub use crate::config::schema::member::{BinarySourceModel, MemberModel};
 use crate::config::schema::{checks, download_password};
 use crate::etcd::config::{OptionError, check_and_convert_option, reason_if_reserved_for_provider};
-use crate::etcd::layout::{PathError, ServerPath, ancestor_hidden_by_sandbox, parse_data_dir};
+use crate::etcd::layout::{
+    OS_PACKAGE_DATA_DIR, PathError, ServerPath, ancestor_hidden_by_sandbox, data_dir_in_package_dir, parse_data_dir,
+};
 use crate::etcd::release::{Arch, Sha256Sum, built_in_checksum};
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -55,9 +57,18 @@ pub fn validate(config: &Value) -> Diagnostics {
 }
 
 pub(super) fn data_dir_error(error: &PathError) -> Diagnostic {
-    let detail = format!(
-        "{error}. Choose a directory such as \"/srv/etcd\", or leave `data_dir` out to get the cluster's default."
-    );
+    // The user may have mounted a disk there, which any other directory would miss.
+    let advice = match error.path.trim_end_matches('/') {
+        OS_PACKAGE_DATA_DIR => {
+            format!("Choose a directory below it, such as {:?}", data_dir_in_package_dir("<cluster>"))
+        }
+        dir @ ("/media" | "/mnt" | "/opt" | "/srv") => format!("Choose a directory below it, such as \"{dir}/etcd\""),
+        "/var" | "/var/lib" => "Leave `data_dir` out to get the cluster's default, which is below it".to_owned(),
+        _ => {
+            "Choose a directory such as \"/srv/etcd\", or leave `data_dir` out to get the cluster's default".to_owned()
+        }
+    };
+    let detail = format!("{error}. {advice}.");
     Diagnostic::error("Invalid data directory", detail).at(MEMBER.data_dir())
 }
 
@@ -139,5 +150,25 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
     }
     if let Some(Err(error)) = host_path.map(ServerPath::parse) {
         report(attribute.join(BINARY.host_path()), format!("{error}."));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_for_a_mount_point_stays_on_its_disk() {
+        for (dir, advised) in [
+            ("/var/lib/etcd", "/var/lib/etcd/<cluster>"),
+            ("/var/lib/etcd/", "/var/lib/etcd/<cluster>"),
+            ("/mnt", "/mnt/etcd"),
+            ("/etc", "/srv/etcd"),
+            ("/home/etcd", "/srv/etcd"),
+        ] {
+            let error = data_dir_error(&parse_data_dir(dir).unwrap_err());
+            assert!(error.detail.contains(&format!("{advised:?}")), "{}", error.detail);
+            assert!(parse_data_dir(&advised.replace("<cluster>", "main")).is_ok());
+        }
     }
 }
