@@ -48,6 +48,12 @@ pub struct MemberObservation {
 }
 
 impl MemberObservation {
+    /// Whether the server has no member of the cluster with this token yet, as on a new machine. A kept volume has data
+    /// without the token.
+    pub fn has_yet_to_join(&self, token: &str) -> bool {
+        !self.has_data || self.cluster_token.as_deref() != Some(token)
+    }
+
     /// Classifies the member. `tokens` are those of its cluster. A server without a token does not count as another
     /// cluster's, since a power failure can empty that file.
     pub fn member_state(&self, tokens: &[&str]) -> MemberState {
@@ -177,5 +183,16 @@ mod tests {
             among(MemberState::Unreachable).no_member_of_this_cluster_is_left
                 && among(MemberState::NoData).no_member_of_this_cluster_is_left
         );
+    }
+
+    #[test]
+    fn only_a_server_with_the_clusters_token_and_data_has_joined() {
+        let has_yet_to_join = |token: Option<&str>, has_data| {
+            let cluster_token = token.map(str::to_owned);
+            MemberObservation { cluster_token, has_data, ..MemberObservation::default() }.has_yet_to_join("ours")
+        };
+        assert!(has_yet_to_join(None, false) && has_yet_to_join(Some("ours"), false));
+        assert!(has_yet_to_join(None, true) && has_yet_to_join(Some("other"), true));
+        assert!(!has_yet_to_join(Some("ours"), true));
     }
 }

@@ -94,6 +94,28 @@ fn a_dead_server_is_replaced_by_a_machine_under_its_name() -> Result<()> {
 }
 
 #[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn no_survivor_waits_for_a_member_that_has_yet_to_join() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("dead-unawaited")).only_hosts(&THREE_HOSTS).start()?;
+    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    lab.power_off("c1")?;
+    lab.replace_machine("c1")?;
+    lab.power_on("c1")?;
+    // The fixture has borrowed the lab.
+    let mut moved = Lab::attach(lab.prefix())?;
+    moved.set_public_address("c1", Ipv4Addr::new(203, 0, 113, 77))?;
+    moved.trust_host_key("c1")?;
+    fixture.terraform.write_file("main.tf", &Configuration::new(&moved, &THREE_HOSTS, ETCD_VERSION)?.render())?;
+
+    // The target puts a survivor before the new member, as Terraform may do by itself.
+    let applied =
+        fixture.terraform.run_with_codes("apply", &[r#"-target=etcd_member.this["a1"]"#])?.expect_success()?;
+    ensure!(!applied.warning_codes.contains("peers-not-connected"), "{applied}");
+    fixture.terraform.apply()?;
+    assert_one_cluster(&moved, &THREE_HOSTS).map(drop)
+}
+
+#[test]
 #[ignore = "a measurement of some minutes: run it by name with --ignored"]
 fn a_dead_server_of_five_is_replaced() -> Result<()> {
     check_dead_server_replacement("dead-five", &FIVE_HOSTS, 0.0)

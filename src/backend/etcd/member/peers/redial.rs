@@ -1,12 +1,15 @@
 //! Makes a member reconnect to its peers after addresses have changed, without a restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::address_changes::{AddressChanges, peer_endpoints};
 use super::reachability::PeerDialer;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::core::topology::Endpoint;
 use crate::etcd::layout::unit_name;
+use crate::fleet::members::observe_service::observe_member_service;
+use crate::fleet::members::survey::QUERY_TIMEOUT;
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::hosts_file::{
     DNS_LOOKUP_FUNCTIONS, GO_HOSTS_FILE_CACHE_TIME, REPORT_HOSTS_FILE_AGE_SCRIPT, parse_hosts_file_age,
 };
@@ -19,24 +22,40 @@ const REDIAL_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("redia
 
 impl PeerDialer<'_> {
     /// Closes the member's connections to addresses that no longer belong to peers, and waits until it has dialed the
-    /// moved peers at their new ones. Returns a warning for each stale or missing connection.
+    /// moved peers at their new ones, unless they have yet to join. Returns a warning for each stale or missing
+    /// connection.
     ///
     /// # Errors
     ///
     /// If the script can't run, or Terraform asks to stop.
     pub(crate) async fn redial(&self, host: &Host, changes: &AddressChanges) -> Result<Vec<String>, MemberApplyError> {
         let age_script = Script::new("checking the age of the hosts file").line(REPORT_HOSTS_FILE_AGE_SCRIPT);
-        let age = parse_hosts_file_age(&host.run_checked(&age_script).await?);
+        let (output, yet_to_join) =
+            tokio::join!(host.run_checked(&age_script), Box::pin(self.moved_peers_yet_to_join(changes)));
+        let age = parse_hosts_file_age(&output?);
         // Until etcd reads the new file, it would connect to the old address again.
         let wait = GO_HOSTS_FILE_CACHE_TIME.saturating_sub(age);
         if self.connections.sleep_unless_stopped(wait).await.is_err() {
             return Err(MemberApplyError::Interrupted { member_was_started: true });
         }
-        let output = host.run_checked(&self.redial_script(changes)).await?;
+        let output = host.run_checked(&self.redial_script(changes, &yet_to_join)).await?;
         Ok(self.redial_warnings(&output, changes))
     }
 
-    fn redial_script(&self, changes: &AddressChanges) -> Script {
+    /// The moved peers whose servers have no member yet. Each of them checks its connections when it joins.
+    async fn moved_peers_yet_to_join(&self, changes: &AddressChanges) -> BTreeSet<String> {
+        let cluster = &self.member.cluster;
+        let unit = &unit_name(self.topology.cluster_name());
+        let mut moved = cluster.servers.clone();
+        moved.retain(|name, _| changes.new_peer_endpoints.contains_key(name));
+        let observe = |_, host| async move { observe_member_service(&host, cluster, unit).await };
+        let mut peers = run_on_each_server(self.connections, &moved, QUERY_TIMEOUT, observe).await;
+        peers
+            .retain(|_, peer| peer.as_ref().is_ok_and(|peer| peer.member_observation.has_yet_to_join(cluster.token())));
+        peers.into_keys().collect()
+    }
+
+    fn redial_script(&self, changes: &AddressChanges, yet_to_join: &BTreeSet<String>) -> Script {
         let previous_ports = &changes.previous_ports_by_peer;
         let at_both_ports = |peers: &BTreeMap<String, Endpoint>| {
             let previous = peers.iter().filter_map(|(name, endpoint)| {
@@ -49,7 +68,9 @@ impl PeerDialer<'_> {
         // It is not known here on which port a peer listens whose port changes too. The script sees no connection to
         // the near end of a link.
         let awaited = changes.new_peer_endpoints.iter().filter(|(name, endpoint)| {
-            !previous_ports.contains_key(*name) && !endpoint.address.ip().is_some_and(|ip| ip.is_loopback())
+            !yet_to_join.contains(*name)
+                && !previous_ports.contains_key(*name)
+                && !endpoint.address.ip().is_some_and(|ip| ip.is_loopback())
         });
         let own_port = self.member.server_model().map(|server| server.peer_port.to_string());
         Script::new("dialing the peers that moved")
