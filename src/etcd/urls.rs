@@ -28,6 +28,12 @@ pub fn ip_address(url: &str) -> Option<IpAddr> {
     host_and_port(url)?.0.parse().ok()
 }
 
+/// The first TCP listener with a fixed port in a list such as `listen-client-http-urls`: its URL, and that port.
+pub fn first_tcp_listener(urls: &str) -> Option<(&str, u16)> {
+    let urls = urls.split(',').map(str::trim).filter(|url| is_https(url).is_some());
+    urls.filter_map(|url| Some((url, host_and_port(url)?.1))).find(|(_, port)| *port != 0)
+}
+
 /// The host of a URL, unless that is an IP address.
 pub fn dns_name(url: &str) -> Option<String> {
     Url::parse(url).ok()?.domain().map(str::to_owned)

@@ -26,7 +26,6 @@ impl MemberApi {
         }
         let is_newer = match parse_minor_version(&self.status(timeout).await?.version) {
             Some(5) => {
-                // With `listen-client-http-urls` the page is at another port.
                 let page = self.get_http_page("/version", timeout).await.unwrap_or_default();
                 let versions: serde_json::Value = serde_json::from_str(&page).unwrap_or_default();
                 versions["etcdcluster"].as_str().and_then(parse_minor_version) >= Some(5)

@@ -1,5 +1,7 @@
-//! The HTTP pages on a member's client port: `/metrics`, `/health`, `/version`. They respond even when the gRPC API
-//! does not.
+//! A member's HTTP pages: `/metrics`, `/health`, `/version`. They respond even when the gRPC API does not.
+//!
+//! They are on the client port, unless the member runs with `listen-client-http-urls`. During a rolling restart the
+//! members differ in that, so a member's server is asked for the option once its client port has given no page.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -24,6 +26,8 @@ pub struct HttpPageClient {
     dialer: MemberDialer,
     member_name: String,
     connection: Mutex<Option<HttpRequestSender>>,
+    /// Leads to the member's `listen-client-http-urls`, as long as that responds.
+    http_listener: parking_lot::Mutex<Option<MemberDialer>>,
 }
 
 impl HttpPageClient {
@@ -37,8 +41,7 @@ impl HttpPageClient {
     }
 
     pub(super) fn from_dialer(dialer: MemberDialer, member_name: String) -> Self {
-        let connection = Mutex::default();
-        Self { dialer, member_name, connection }
+        Self { dialer, member_name, connection: Mutex::default(), http_listener: parking_lot::Mutex::default() }
     }
 
     /// Connects, including the TLS handshake, unless there is a connection. Concurrent callers wait for this one.
@@ -49,8 +52,8 @@ impl HttpPageClient {
     pub async fn connect(&self, timeout: Duration) -> Result<(), ApiError> {
         let connecting = async {
             let mut connection = self.connection.lock().await;
-            if connection.as_ref().is_none_or(HttpRequestSender::is_closed) {
-                *connection = Some(self.dial().await?);
+            if connection.as_ref().is_none_or(HttpRequestSender::is_closed) && self.http_listener.lock().is_none() {
+                *connection = Some(self.dial(&self.dialer).await?);
             }
             Ok(())
         };
@@ -64,12 +67,34 @@ impl HttpPageClient {
     ///
     /// [`ApiError`]; an HTTP error status is `Rejected`, with the response's text.
     pub async fn get(&self, path: &str, timeout: Duration) -> Result<String, ApiError> {
-        let call = format!("GET {path}");
-        let timeout_error = |_| self.timeout_error(&call, timeout);
-        tokio::time::timeout(timeout, self.get_reusing_connection(path, &call).boxed()).await.map_err(timeout_error)?
+        self.get_with_other_urls(path, timeout, std::future::ready(None)).await
     }
 
-    async fn get_reusing_connection(&self, path: &str, call: &str) -> Result<String, ApiError> {
+    /// Like [`Self::get`], for a member that may not have the provider's configuration file. `other_urls` gives its
+    /// `listen-client-http-urls`, and is awaited only if neither the client port nor that file leads to the page.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::get`].
+    pub async fn get_with_other_urls(
+        &self,
+        path: &str,
+        timeout: Duration,
+        other_urls: impl Future<Output = Option<String>> + Send,
+    ) -> Result<String, ApiError> {
+        let call = format!("GET {path}");
+        let timeout_error = |_| self.timeout_error(&call, timeout);
+        tokio::time::timeout(timeout, self.get_reusing_connection(path, &call, other_urls).boxed())
+            .await
+            .map_err(timeout_error)?
+    }
+
+    async fn get_reusing_connection(
+        &self,
+        path: &str,
+        call: &str,
+        other_urls: impl Future<Output = Option<String>>,
+    ) -> Result<String, ApiError> {
         let mut connection = self.connection.lock().await;
         // The connection is taken out, so a caller that gives up in the middle of a response leaves nothing that could
         // be mistaken for the next response.
@@ -80,14 +105,47 @@ impl HttpPageClient {
             *connection = Some(sender);
             return Ok(text);
         }
-        let mut new_sender = self.dial().await?;
-        let text = self.send_get_request(&mut new_sender, path, call).await?;
-        *connection = Some(new_sender);
+        let (sender, text) = self.get_over_new_connection(path, call, other_urls).await?;
+        *connection = Some(sender);
         Ok(text)
     }
 
-    async fn dial(&self) -> Result<HttpRequestSender, ApiError> {
-        let stream = TokioIo::new(self.dialer.dial(AlpnProtocol::Http).await?);
+    async fn get_over_new_connection(
+        &self,
+        path: &str,
+        call: &str,
+        other_urls: impl Future<Output = Option<String>>,
+    ) -> Result<(HttpRequestSender, String), ApiError> {
+        let get_at = |dialer: MemberDialer| async move {
+            let mut sender = self.dial(&dialer).await?;
+            let text = self.send_get_request(&mut sender, path, call).await?;
+            Ok((sender, text))
+        };
+        let known_listener = self.http_listener.lock().clone();
+        if let Some(listener) = known_listener {
+            match get_at(listener).await {
+                Ok(page) => return Ok(page),
+                Err(_) => *self.http_listener.lock() = None,
+            }
+        }
+
+        let mut sender = self.dial(&self.dialer).await?;
+        // A port that serves only gRPC accepts the connection, and ends it at the request.
+        let error = match self.send_get_request(&mut sender, path, call).await {
+            Err(error @ ApiError::Unreachable { .. }) => error,
+            outcome => return outcome.map(|text| (sender, text)),
+        };
+        let urls = match self.dialer.configured_http_urls().await {
+            Some(urls) => Some(urls),
+            None => other_urls.await,
+        };
+        let listener = urls.and_then(|urls| self.dialer.at_listener(&urls)).ok_or(error)?;
+        *self.http_listener.lock() = Some(listener.clone());
+        get_at(listener).await
+    }
+
+    async fn dial(&self, dialer: &MemberDialer) -> Result<HttpRequestSender, ApiError> {
+        let stream = TokioIo::new(dialer.dial(AlpnProtocol::Http).await?);
         let (sender, connection) = handshake(stream).await.map_err(|error| self.connection_error(&error))?;
         // It ends with the sender, or when the member closes it.
         tokio::spawn(connection);

@@ -1,5 +1,5 @@
 //! Finds the client port of a member that has not restarted since its port changed. It still listens at the previous
-//! port, which its configuration on the server has.
+//! port, which its configuration on the server has. That file also says where the member serves its HTTP pages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,6 +43,18 @@ impl RunningClientPortLookup {
     /// Enables the lookup. Call it once the member is expected to be running.
     pub fn enable(&self) {
         self.0.is_enabled.store(true, Ordering::Relaxed);
+    }
+
+    /// The value of `listen-client-http-urls` in the configuration that the member runs with. `None` if it is not set,
+    /// or is unknown.
+    pub(super) async fn http_urls(&self, host: &Host) -> Option<String> {
+        let script = Script::new("checking where the member serves HTTP")
+            .with_fixed_timeout(LOOKUP_TIMEOUT)
+            .set("cluster", &self.0.cluster_name)
+            .include(READ_CONFIG_FUNCTIONS)
+            .line(r#"tell urls "$(config_value listen-client-http-urls "/etc/etcd/$cluster/etcd.yaml")""#);
+        let output = host.run_checked(&script).await.ok()?;
+        output.value("urls").filter(|urls| !urls.is_empty()).map(str::to_owned)
     }
 
     /// The client port in the configuration that the member runs with. `None` if that is the desired port, or is

@@ -2,7 +2,7 @@
 //! opened on this machine.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -19,6 +19,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::{ApiError, RunningClientPortLookup};
 use crate::etcd::tls_name_verifier::{CustomNameVerifier, NameCheck, VerifyCertificateForName};
+use crate::etcd::urls;
 use crate::host::{Host, Secret, Tunnel, TunnelError};
 
 /// Where a member listens for clients, as seen from its own server.
@@ -159,6 +160,30 @@ impl MemberDialer {
             member_name: target.tls_server_name.clone(),
             tls,
             last_tls_error: LastTlsError::default(),
+        })
+    }
+
+    /// The member's `listen-client-http-urls`, read from its server.
+    pub(super) async fn configured_http_urls(&self) -> Option<String> {
+        self.running_port_lookup.as_ref()?.http_urls(&self.host).await
+    }
+
+    /// A dialer for the same member at one of these listen URLs. `None` if no tunnel can lead to any of them.
+    pub(super) fn at_listener(&self, listen_urls: &str) -> Option<Self> {
+        let (url, port) = urls::first_tcp_listener(listen_urls)?;
+        let listen_address = match urls::ip_address(url) {
+            Some(address) if address.is_unspecified() => self.listen_address,
+            Some(address) => address,
+            // The only name that etcd listens on is `localhost`.
+            None => Ipv4Addr::LOCALHOST.into(),
+        };
+        Some(Self {
+            listen_address,
+            port,
+            fallback_addresses: Vec::new(),
+            running_port_lookup: None,
+            tls: self.tls.clone().filter(|_| urls::is_https(url) == Some(true)),
+            ..self.clone()
         })
     }
 

@@ -3,9 +3,11 @@
 //! `tests/etcd_configuration/option_sweep.rs` compares [`harm_of_option`] with real etcd.
 
 use super::{COMPACTION_MODE_OPTION, COMPACTION_RETENTION_OPTION, FEATURE_GATES_OPTION};
+use crate::etcd::urls;
 
 pub const MAX_TXN_OPS_OPTION: &str = "max-txn-ops";
 pub const MAX_REQUEST_BYTES_OPTION: &str = "max-request-bytes";
+pub const HTTP_URLS_OPTION: &str = "listen-client-http-urls";
 const MAX_LEARNERS_OPTION: &str = "max-learners";
 
 /// Up to this size, the request for the lock does not fit, whatever the names of the cluster and of its holder.
@@ -53,7 +55,7 @@ pub struct Mistake {
     pub edit: &'static str,
 }
 
-pub static MISTAKES: [Mistake; 3] = [
+pub static MISTAKES: [Mistake; 4] = [
     Mistake {
         options: &[COMPACTION_MODE_OPTION, COMPACTION_RETENTION_OPTION],
         is_made_by: |values| values[0] == "revision" && values[1].parse::<u64>().is_err(),
@@ -74,5 +76,12 @@ pub static MISTAKES: [Mistake; 3] = [
         is_in_file: false,
         effect: "a gate without a setting has no effect",
         edit: "Add `=true` or `=false` to each gate, or remove it",
+    },
+    Mistake {
+        options: &[HTTP_URLS_OPTION],
+        is_made_by: |values| !values[0].is_empty() && urls::first_tcp_listener(values[0]).is_none(),
+        is_in_file: true,
+        effect: "the provider can't read the member's metrics, by which it checks every restart",
+        edit: "Add a URL with a TCP port, such as \"https://127.0.0.1:2382\", or remove the option",
     },
 ];

@@ -14,6 +14,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::pre_adoption_service::observe_pre_adoption_service;
 use crate::config::model::cluster::ClusterModel;
 use crate::core::membership::leadership::LeaderPreference;
 use crate::core::topology::{K3sAddressTranslation, PeerAddressError, Topology};
@@ -21,6 +22,7 @@ use crate::etcd::api::{
     ApiError, ApiTarget, ClientTlsCredentials, HttpPageClient, Member, MemberApi, RunningClientPortLookup, Status,
 };
 use crate::etcd::certificates::Ca;
+use crate::etcd::config::harmful_values::HTTP_URLS_OPTION;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::urls::dns_name;
 use crate::fleet::servers::clock_skew::SevereClockSkew;
@@ -387,7 +389,16 @@ impl<'a> EtcdClient<'a> {
         connections.running_port_lookup.enable();
         let pages = self.http_page_client(&connections, name, time_limit).await?;
         let time_left = time_limit.saturating_sub(began.elapsed());
-        Ok(Metrics::parse(&pages.get("/metrics", time_left).await?))
+        let other_urls = self.http_urls_before_adoption(name, time_left).boxed();
+        Ok(Metrics::parse(&pages.get_with_other_urls("/metrics", time_left, other_urls).await?))
+    }
+
+    /// The `listen-client-http-urls` of a member that its previous service still runs.
+    async fn http_urls_before_adoption(&self, name: &str, time_limit: Duration) -> Option<String> {
+        let service = self.cluster.adopted_from.as_deref()?;
+        let host = self.connect_to_server(name, time_limit).await.ok()?;
+        let observed = observe_pre_adoption_service(&host, &self.cluster.name, service, None).await.ok()?;
+        observed.process_invocation.effective_options().ok()?.remove(HTTP_URLS_OPTION)
     }
 
     /// The metrics of each of these members that responds in time, by server name.

@@ -6,6 +6,7 @@ mod cluster_first;
 pub(crate) mod deleted_machines;
 pub(crate) mod deposed;
 mod drift;
+mod http_listener;
 mod idle_joins;
 mod imported_twice;
 pub(crate) mod instances;

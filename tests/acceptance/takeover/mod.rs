@@ -3,6 +3,7 @@
 mod adopted_options;
 pub(crate) mod adoption;
 mod failed_adoption;
+mod http_listener;
 mod installers;
 mod kept_adoption;
 mod kept_keys;

@@ -10,9 +10,11 @@ use crate::core::membership::bootstrap::initial_etcd_ids::{
     ClusterId, MemberId, initial_cluster_id, initial_member_id,
 };
 use crate::core::topology::{PeerAddressError, Server, Topology};
+use crate::etcd::config::harmful_values::HTTP_URLS_OPTION;
 use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
 use crate::etcd::layout::{Layout, data_dir_in_package_dir};
 use crate::etcd::scheduled_snapshots;
+use crate::etcd::urls;
 use crate::etcd::version::VersionRefusal;
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::survey::{Survey, survey_cluster_for_member};
@@ -40,7 +42,11 @@ impl MemberModel {
             ),
             false => ("curl".to_owned(), "http"),
         };
-        let member_url = format!("{scheme}://localhost:{port}");
+        let http_urls = self.config.as_ref().and_then(|options| options.get(HTTP_URLS_OPTION));
+        let member_url = match http_urls.and_then(|urls| urls::first_tcp_listener(urls)) {
+            Some((url, _)) => url.replace("//0.0.0.0:", "//localhost:").replace("//[::]:", "//localhost:"),
+            None => format!("{scheme}://localhost:{port}"),
+        };
         VersionRefusal::ClusterHasV2ApiData { curl_command, member_url }
     }
 

@@ -116,6 +116,20 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn the_http_pages_need_a_listener_that_a_tunnel_reaches() {
+        for (urls, expected) in [
+            ("unix://pages:1", MISTAKEN),
+            ("https://127.0.0.1:0", MISTAKEN),
+            ("unix://pages:1, http://localhost:2382", &[]),
+            ("https://[::]:2382", &[]),
+        ] {
+            let planned = member(&[("listen-client-http-urls", urls.into())]);
+            assert_eq!(refusals(&member(&[]), &planned).await, expected, "{urls}");
+            assert!(refusals(&planned, &member(&[])).await.is_empty(), "{urls}");
+        }
+    }
+
     #[test]
     fn a_request_size_that_may_block_the_lock_gets_a_warning() {
         for (value, expected) in [("129", &["option-blocks-step"][..]), ("1024", &[])] {
