@@ -8,16 +8,15 @@ use super::bootstrap_status::is_bootstrapped_in_state;
 use crate::config::model::server::{address_and_host_key_attributes, has_another_instance_id};
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::core::membership::member_state::MemberState;
 use crate::core::membership::servers::machine_replacement::{MachinePlan, UnavailableServers, find_quorum_risk};
 use crate::core::reconcile::cluster_session::ClusterSession;
-use crate::fleet::members::member_states::DownMember;
+use crate::fleet::members::absent_members::AbsentMembers;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 use warnings::MachineReplacementDiagnostic;
 
 /// Warns of a plan that may replace too many machines of a bootstrapped cluster, or refuses it while the old machines
-/// still work. A new `instance_id` that is known belongs to a machine that exists. `down_members` queries
+/// still work. A new `instance_id` that is known belongs to a machine that exists. `absent_members` queries
 /// the members, and is awaited only if a machine may be replaced: Terraform plans a cluster before it refreshes the
 /// members.
 pub async fn check_replacements_keep_quorum(
@@ -25,55 +24,60 @@ pub async fn check_replacements_keep_quorum(
     prior: &Value,
     planned: &Value,
     recovers: bool,
-    down_members: impl Future<Output = Vec<DownMember>>,
+    absent_members: impl Future<Output = AbsentMembers>,
 ) -> Diagnostics {
     let after = planned.get(CLUSTER.servers());
-    let machines: BTreeMap<String, MachinePlan> = prior
-        .known(CLUSTER.servers())
-        .into_iter()
-        .flatten()
-        .map(|(name, before)| {
-            if after.is_unknown() {
-                (name.clone(), MachinePlan::MayBeReplaced)
-            } else {
-                (name.clone(), infer_machine_replacement(before, after.entry(name)))
-            }
-        })
-        .collect();
+    let machines = planned_machines(prior, planned);
     let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
     let mut unavailable_servers = session.cluster_observations.unavailable_servers();
     let may_replace = machines.values().any(|plan| matches!(plan, MachinePlan::Replaced | MachinePlan::MayBeReplaced));
     // The plan within an apply has no refresh, and comes after the machines were replaced.
     if may_replace && let Some(unavailable_servers) = &mut unavailable_servers {
-        let reachable_members =
-            down_members.await.into_iter().filter(|member| member.state != MemberState::Unreachable);
-        unavailable_servers.with_member_down = reachable_members
-            .map(|member| member.server)
-            .filter(|name| !unavailable_servers.without_data.contains(name))
-            .collect();
+        let AbsentMembers { down, silent_voters, running } = absent_members.await;
+        unavailable_servers.with_member_down = &down - &unavailable_servers.without_data;
+        unavailable_servers.with_silent_voter = silent_voters;
+        unavailable_servers.with_member_running = running;
     }
 
     let protection = planned.get(CLUSTER.deletion_protection());
     // The machines of a lost cluster may be gone, and its restore must get through.
     let may_be_gone = |name: &String| {
         protection.is_null()
-            && unavailable_servers.as_ref().is_some_and(|unavailable| unavailable.unreachable.contains(name))
+            && unavailable_servers.as_ref().is_some_and(|unavailable| {
+                unavailable.unreachable.contains(name) && unavailable.may_have_lost_member(name)
+            })
     };
+    let has_unknown_id = |name: &String| after.entry(name).get(SERVER.instance_id()).is_unknown();
     let is_still_to_replace = |name: &String| {
-        let has_new_machine = !after.entry(name).get(SERVER.instance_id()).is_unknown()
-            && unavailable_servers.as_ref().is_none_or(|unavailable| unavailable.contains(name));
+        let has_new_machine = !has_unknown_id(name)
+            && unavailable_servers.as_ref().is_none_or(|unavailable| unavailable.may_have_lost_member(name));
         machines[name] == MachinePlan::Replaced && !has_new_machine && !may_be_gone(name)
     };
     let is_protected = matches!(protection, Value::Null | Value::Bool(true));
     let can_prevent_loss = is_protected && !recovers && machines.keys().any(is_still_to_replace);
     let finding = find_quorum_risk(&machines, &unavailable_servers.unwrap_or_default()).map(|risk| {
         if risk.quorum_loss_is_certain && can_prevent_loss {
-            MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk }
+            let replaced = risk.replaced_servers.iter().filter(|name| machines[*name] == MachinePlan::Replaced);
+            let (with_unknown_id, with_new_id) = replaced.cloned().partition(has_unknown_id);
+            MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk, with_new_id, with_unknown_id }
         } else {
             MachineReplacementDiagnostic::MayLoseQuorum { cluster, risk }
         }
     });
     finding.into_iter().map(Diagnostic::from).collect()
+}
+
+/// What the plan of a cluster does with the machine of each server in its state.
+pub fn planned_machines(prior: &Value, planned: &Value) -> BTreeMap<String, MachinePlan> {
+    let after = planned.get(CLUSTER.servers());
+    let machines = prior.known(CLUSTER.servers()).into_iter().flatten().map(|(name, before)| {
+        let machine = match after.is_unknown() {
+            true => MachinePlan::MayBeReplaced,
+            false => infer_machine_replacement(before, after.entry(name)),
+        };
+        (name.clone(), machine)
+    });
+    machines.collect()
 }
 
 fn infer_machine_replacement(before: &Value, after: &Value) -> MachinePlan {
@@ -164,7 +168,9 @@ mod tests {
                 .record_unavailable_servers(UnavailableServers { unreachable, ..Default::default() });
         }
         let (prior, planned) = (cluster("old".into()), cluster(id));
-        let reported = check_replacements_keep_quorum(&session, &prior, &planned, recovers, async { Vec::new() }).await;
+        let reported =
+            check_replacements_keep_quorum(&session, &prior, &planned, recovers, async { AbsentMembers::default() })
+                .await;
         reported.iter().find_map(|one| one.code)
     }
 
@@ -184,6 +190,52 @@ mod tests {
         assert_eq!(code(Value::Unknown, Value::Null, false, Some(&["a1", "b1", "c1"])).await, warned, "a lost cluster");
         assert_eq!(code(Value::Unknown, Value::Null, false, Some(&["a1", "b1"])).await, refused, "its last copy");
         assert_eq!(code(Value::Unknown, false.into(), false, Some(&[])).await, warned);
+    }
+
+    /// The finding for a plan that gives a1 this `instance_id`, while the servers in `unreachable` were not reached.
+    async fn replace_a1(id: Value, unreachable: &[&str], absent: AbsentMembers, recovers: bool) -> Diagnostic {
+        let cluster = |id: Value| {
+            let server = |id: Value| Value::object([("instance_id", id), ("machine_revision", "1".into())]);
+            let servers = [("a1", server(id)), ("b1", server("old".into())), ("c1", server("old".into()))];
+            Value::object([("servers", Value::object(servers))])
+        };
+        let session = Connections::default().cluster_session("token");
+        let unavailable = UnavailableServers { unreachable: names(unreachable), ..Default::default() };
+        session.cluster_observations.record_unavailable_servers(unavailable);
+        let (prior, planned) = (cluster("old".into()), cluster(id));
+        let reported = check_replacements_keep_quorum(&session, &prior, &planned, recovers, async { absent }).await;
+        reported.into_iter().next().expect("a finding")
+    }
+
+    fn names(names: &[&str]) -> BTreeSet<String> {
+        names.iter().map(ToString::to_string).collect()
+    }
+
+    fn absent(down: &[&str], silent_voters: &[&str], running: &[&str]) -> AbsentMembers {
+        AbsentMembers { down: names(down), silent_voters: names(silent_voters), running: names(running) }
+    }
+
+    #[tokio::test]
+    async fn a_member_that_runs_still_has_its_old_machine() {
+        let (refused, warned) = (Some("machines-protected"), Some("machines-may-be-replaced"));
+        for id in [Value::Unknown, "new".into()] {
+            let survivor = || absent(&["a1"], &["b1", "c1"], &["a1"]);
+            assert_eq!(replace_a1(id.clone(), &["b1", "c1"], survivor(), false).await.code, refused);
+            assert_eq!(replace_a1(id.clone(), &["b1", "c1"], survivor(), true).await.code, warned, "a recovery");
+            let without_ssh = absent(&[], &["c1"], &["a1"]);
+            assert_eq!(replace_a1(id.clone(), &["a1", "c1"], without_ssh, false).await.code, refused);
+            let dead = absent(&["b1"], &["a1", "c1"], &["b1"]);
+            assert_eq!(replace_a1(id, &["a1", "c1"], dead, false).await.code, warned);
+        }
+    }
+
+    #[tokio::test]
+    async fn only_the_refusal_of_unknown_ids_offers_a_target() {
+        for (id, offers_target) in [(Value::Unknown, true), ("new".into(), false)] {
+            let refusal = replace_a1(id, &["c1"], absent(&[], &["c1"], &[]), false).await;
+            assert_eq!(refusal.code, Some("machines-protected"));
+            assert_eq!(refusal.detail.contains("terraform apply -target="), offers_target, "{}", refusal.detail);
+        }
     }
 
     #[test]

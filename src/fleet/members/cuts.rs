@@ -1,5 +1,7 @@
 //! Finds the pairs of running members that don't reach each other.
 
+use std::collections::BTreeMap;
+
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -9,6 +11,7 @@ use super::survey::{QUERY_TIMEOUT, Survey};
 use crate::core::membership::peers::connectivity::peer_names;
 use crate::core::membership::peers::cuts::Cuts;
 use crate::core::topology::DialResult;
+use crate::etcd::api::Member;
 use crate::etcd::leader_timer::HEAR_FUNCTION;
 use crate::etcd::metrics::active_peers_by_member;
 use crate::etcd::urls;
@@ -56,9 +59,22 @@ pub async fn dial(
 /// The pairs of `server` and each voter from which it receives nothing.
 async fn silent_peers(etcd_client: &EtcdClient<'_>, survey: &Survey, server: &str) -> Option<Vec<(String, String)>> {
     let voters = survey.members.iter().filter(|member| !member.is_learner);
-    let mut peers: Vec<String> = voters
+    // Both ends of a broken route hear silence, so the answer of the other server is enough.
+    let is_heard = listen_to_peers(etcd_client, server, voters, &survey.servers_by_member_id).await?;
+    Some(is_heard.into_iter().filter(|(_, is_heard)| !is_heard).map(|(peer, _)| (server.to_owned(), peer)).collect())
+}
+
+/// Whether `server` receives data from each of these members, by the names of their servers. A member is left out if
+/// the server's kernel can't tell.
+pub(super) async fn listen_to_peers(
+    etcd_client: &EtcdClient<'_>,
+    server: &str,
+    members: impl Iterator<Item = &Member>,
+    servers_by_member_id: &BTreeMap<u64, String>,
+) -> Option<BTreeMap<String, bool>> {
+    let mut peers: Vec<String> = members
         .filter_map(|member| {
-            let name = survey.servers_by_member_id.get(&member.id).filter(|name| *name != server)?;
+            let name = servers_by_member_id.get(&member.id).filter(|name| *name != server)?;
             let (host, port) = urls::host_and_port(member.peer_urls.first()?)?;
             let host_and_port = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
             let is_plain = host_and_port.chars().all(|c| c.is_ascii_alphanumeric() || ".-:[]".contains(c));
@@ -71,9 +87,8 @@ async fn silent_peers(etcd_client: &EtcdClient<'_>, survey: &Survey, server: &st
         .set("peers", peers.join(" "))
         .include(HEAR_FUNCTION)
         .line(r#"(set -f; hear "$hosts_file" $peers) | tell_lines peer"#);
-    // Both ends of a broken route hear silence, so the answer of the other server is enough.
     let host = etcd_client.connect_to_server(server, QUERY_TIMEOUT).await.ok()?;
     let output = timeout(QUERY_TIMEOUT, host.run_checked(&script)).await.ok()?.ok()?;
-    let silent = output.values("peer").filter_map(|state| state.strip_suffix("=silent"));
-    Some(silent.filter(|peer| *peer != server).map(|peer| (server.to_owned(), peer.to_owned())).collect())
+    let states = output.values("peer").filter_map(|line| line.split_once('=')).filter(|(peer, _)| *peer != server);
+    Some(states.map(|(peer, state)| (peer.to_owned(), state != "silent")).collect())
 }

@@ -56,7 +56,7 @@ pub(crate) async fn query_local_member_list(
 
 /// Fetches a member's list from its peer port. A member that has had no leader since its start serves no clients, but
 /// it responds to its peers.
-async fn query_members_at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) -> Option<Vec<Member>> {
+pub(super) async fn query_members_at_peer_port(etcd_client: &EtcdClient<'_>, server: &str) -> Option<Vec<Member>> {
     #[derive(Default, Deserialize)]
     #[serde(default, rename_all = "camelCase")]
     struct MemberJson {

@@ -1,5 +1,6 @@
 //! Queries and requests to the members of a running cluster, for etcd and for k3s.
 
+pub mod absent_members;
 pub mod borrow_certificate;
 pub mod certificates;
 pub mod closed_peer_ports;

@@ -7,11 +7,12 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use etcd_lab::{Lab, LabSpec};
 
+use crate::disasters::lost_quorum::recovery_hcl;
 use crate::harness::codes::CommandResult;
 use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::doc_page::PageSection;
 use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
-use crate::harness::observe::{assert_one_cluster, run_etcdctl, run_on};
+use crate::harness::observe::{assert_one_cluster, eventually, run_etcdctl, run_on};
 use crate::harness::reinstall::{HostKey, reinstall};
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
@@ -39,10 +40,14 @@ pub(crate) fn with_instance_addresses(lab: &Lab, mut configuration: Configuratio
 }
 
 fn with_instance_ids(lab: &Lab, configuration: Configuration) -> Configuration {
-    let with_id = |configuration: Configuration, host| {
+    with_instance_ids_of(&lab.hosts(), configuration)
+}
+
+fn with_instance_ids_of(hosts: &[&str], configuration: Configuration) -> Configuration {
+    let with_id = |configuration: Configuration, host: &&str| {
         configuration.with_server(host, "instance_id", instance_address(host) + ".id")
     };
-    lab.hosts().into_iter().fold(configuration, with_id)
+    hosts.iter().fold(configuration, with_id)
 }
 
 fn instance_address(host: &str) -> String {
@@ -227,4 +232,33 @@ fn a_new_image_is_rolled_out_one_server_at_a_time() -> Result<()> {
     let output = with_fake_cloud(&lab, &fixture.terraform, install, || fixture.terraform.run_shell(&recipe))?;
     ensure!(output.stdout.matches("Apply complete").count() == 3, "{output:?}");
     assert_cluster_intact(&fixture)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn no_running_member_loses_its_machine_beside_a_dead_server() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("instance-dead")).only_hosts(&THREE_HOSTS).start()?;
+    let with_ids = with_instance_ids(&lab, Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?);
+    let terraform = bootstrap_on_instances(&lab, &with_ids)?.terraform;
+    let replace = |host: &str| terraform.run_with_codes("plan", &[&replace_option(host)]);
+
+    // Without SSH, c1 still votes.
+    lab.stop_sshd("c1")?;
+    replace("a1")?.expect_warning("machines-may-be-replaced", &[])?;
+
+    // A silent end leaves the connections to c1 open.
+    lab.set_plugged("c1", false)?;
+    replace("a1")?.expect_refusal("machines-protected", &["Repair c1 first", "terraform apply -target="])?;
+    replace("c1")?.expect_success()?;
+
+    run_on(&lab, "b1", "systemctl stop etcd-main")?;
+    eventually("a1 has no leader", || {
+        Ok(lab.exec("a1", "etcdctl-main endpoint status")?.stdout.contains("no leader"))
+    })?;
+    replace("a1")?.expect_refusal("machines-protected", &["Recover from quorum loss"])?;
+    replace("c1")?.expect_warning("machines-may-be-replaced", &[])?;
+
+    let recovery = with_instance_ids_of(&["a1", "b1"], Configuration::new(&lab, &["a1", "b1"], ETCD_VERSION)?);
+    terraform.write_file("main.tf", &recovery.with_cluster("recovery", recovery_hcl("b1", &["c1"])).render())?;
+    replace("a1")?.expect_success().map(drop)
 }

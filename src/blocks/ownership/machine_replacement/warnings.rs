@@ -14,7 +14,12 @@ pub(crate) enum MachineReplacementDiagnostic<'a> {
     #[strum(serialize = "may-be-replaced")]
     MayLoseQuorum { cluster: &'a str, risk: MachineReplacementQuorumRisk },
     #[strum(serialize = "protected")]
-    QuorumLossRefused { cluster: &'a str, risk: MachineReplacementQuorumRisk },
+    QuorumLossRefused {
+        cluster: &'a str,
+        risk: MachineReplacementQuorumRisk,
+        with_new_id: Vec<String>,
+        with_unknown_id: Vec<String>,
+    },
     #[strum(serialize = "are-new")]
     MachinesAreNew { cluster: &'a str, servers: Vec<&'a str> },
 }
@@ -25,19 +30,39 @@ impl From<MachineReplacementDiagnostic<'_>> for Diagnostic {
         let diagnostic = match finding {
             MachineReplacementDiagnostic::MayLoseQuorum { cluster, risk } => {
                 let detail = format!(
-                    "{} Read the plan: if it replaces these instances, don't apply it as it is. Replace one instance in each apply, with `terraform \
-                     apply -replace='<instance>'`. If the instances stay, or all keep their data volumes, no data is lost. {GUIDE_REFERENCE}",
-                    describe_quorum_risk(&risk, "may get new machines in this plan")
+                    "These servers may get new machines in this plan: {}. {} Read the plan: if it replaces these instances, don't apply it as it is. \
+                     Replace one instance in each apply, with `terraform apply -replace='<instance>'`. If the instances stay, \
+                     or all keep their data volumes, no data is lost. {GUIDE_REFERENCE}",
+                    risk.replaced_servers.join(", "),
+                    describe_quorum_risk(&risk)
                 );
                 let summary = format!("This plan may cause quorum loss in the cluster {cluster}");
                 Diagnostic::warning(code, summary, detail)
             }
-            MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk } => {
+            MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk, with_new_id, with_unknown_id } => {
+                let mut possibly_replaced = risk.replaced_servers.clone();
+                possibly_replaced.retain(|name| !with_new_id.contains(name) && !with_unknown_id.contains(name));
+                let causes = [
+                    list_sentence("These servers get new machines, according to their `instance_id`", &with_new_id),
+                    list_sentence(
+                        "The `instance_id` of these servers is unknown in this plan, so their machines count as replaced",
+                        &with_unknown_id,
+                    ),
+                    list_sentence("These servers may get new machines", &possibly_replaced),
+                ];
+                let target_advice = match with_unknown_id.is_empty() {
+                    true => "",
+                    false => {
+                        "If the instances stay, their IDs are unknown only because of another change, such as one that a data source waits for. \
+                         Apply that change first, with `terraform apply -target='<other resource>'`. "
+                    }
+                };
                 let detail = format!(
-                    "{} So the plan is refused, unless the cluster has `deletion_protection = false`. This step changed nothing. Replace one instance in each apply, with \
-                     `terraform apply -replace='<instance>'`. Set `deletion_protection = false` for this apply only if all instances keep their \
-                     data volumes. {GUIDE_REFERENCE}",
-                    describe_quorum_risk(&risk, "get new machines, according to their `instance_id`")
+                    "{}{} So the plan is refused, unless the cluster has `deletion_protection = false`. This step changed nothing. {target_advice}Replace \
+                     one instance in each apply, with `terraform apply -replace='<instance>'`. Set `deletion_protection = false` for this apply only if \
+                     all instances keep their data volumes. {GUIDE_REFERENCE}",
+                    causes.concat(),
+                    describe_quorum_risk(&risk)
                 );
                 let summary = format!("This plan would cause quorum loss in the cluster {cluster}");
                 Diagnostic::error(summary, detail).with_default_code(Some(code))
@@ -55,24 +80,29 @@ impl From<MachineReplacementDiagnostic<'_>> for Diagnostic {
     }
 }
 
-fn describe_quorum_risk(risk: &MachineReplacementQuorumRisk, predicate: &str) -> String {
-    let unavailable_sentence = match risk.unavailable_servers.is_empty() {
-        true => String::new(),
-        false => format!(
-            " These servers have no data, are down, are unreachable, or are being removed: {}.",
-            risk.unavailable_servers.join(", ")
-        ),
-    };
-    let repair_advice = match risk.servers_with_member_down.is_empty() {
-        true => String::new(),
-        false => format!(
+/// A sentence that lists the servers, with a space after it. Empty if there are none.
+fn list_sentence(introduction: &str, servers: &[String]) -> String {
+    if servers.is_empty() { String::new() } else { format!("{introduction}: {}. ", servers.join(", ")) }
+}
+
+fn describe_quorum_risk(risk: &MachineReplacementQuorumRisk) -> String {
+    let repair_advice = if risk.quorum_is_lost_already {
+        " The cluster has no quorum now. First bring its members back, or follow \"Recover from quorum loss\" in the guide \"Disaster recovery\"."
+            .to_owned()
+    } else if risk.servers_with_member_down.is_empty() {
+        String::new()
+    } else {
+        format!(
             " Repair {} first, in an apply that replaces no other machine.",
             risk.servers_with_member_down.join(", ")
-        ),
+        )
     };
     format!(
-        "These servers {predicate}: {}.{unavailable_sentence} That leaves {} of {} members, and a quorum needs {}.{repair_advice}",
-        risk.replaced_servers.join(", "),
+        "{}That leaves {} of {} members, and a quorum needs {}.{repair_advice}",
+        list_sentence(
+            "These servers have no data, are down, are unreachable, or are being removed",
+            &risk.unavailable_servers
+        ),
         risk.server_count - risk.replaced_servers.len() - risk.unavailable_servers.len(),
         risk.server_count,
         quorum(risk.server_count)

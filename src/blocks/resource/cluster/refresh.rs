@@ -16,8 +16,8 @@ use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::{CLUSTER, MEMBER_ADDRESSES};
 use crate::core::topology::Topology;
 use crate::etcd::layout::unit_name;
+use crate::fleet::members::absent_members::{AbsentMembers, observe_absent_members};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
-use crate::fleet::members::member_states::{DownMember, observe_member_states};
 use crate::fleet::members::pre_adoption_service;
 use crate::fleet::servers::parallel::ResultsByServer;
 use crate::fleet::servers::unreachable::{self, UnobservedServer};
@@ -27,18 +27,18 @@ use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
 
 impl ClusterResource {
-    /// Queries the cluster in `state`, and returns the members that are down.
-    pub(super) async fn query_members_down(&self, state: &Value) -> Vec<DownMember> {
+    /// Queries the cluster in `state`, and returns the members that are down or unreachable.
+    pub(super) async fn query_members_down(&self, state: &Value) -> AbsentMembers {
         let topology = model::topology(state, &Path::root(), &mut Diagnostics::new());
         let (Ok(cluster), Some(topology)) = (from_value::<ClusterModel>(&state.unknown_as_null()), topology) else {
-            return Vec::new();
+            return AbsentMembers::default();
         };
         let etcd_client =
             client_with_borrowed_certificate(&self.connections, &cluster, &topology, OBSERVE_CONNECT_TIMEOUT)
                 .await
                 .ok();
         let unit = unit_name(topology.cluster_name());
-        observe_member_states(etcd_client.as_ref(), &self.connections, &cluster, &unit).await.down_members
+        observe_absent_members(etcd_client.as_ref(), &self.connections, &cluster, &unit).await
     }
 
     /// Whether the previous service of an imported cluster may still run a member. Such a member's data is not in the

@@ -5,16 +5,16 @@ use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::backend::k3s::cluster::cleanup::PriorK3sCluster;
 use crate::backend::k3s::etcd_client::borrow_client_certificate;
 use crate::blocks::ownership::outdated_state::OutdatedStateRefusal;
+use crate::fleet::members::absent_members::{AbsentMembers, observe_absent_members};
 use crate::fleet::members::etcd_client::EtcdClient;
-use crate::fleet::members::member_states::{DownMember, observe_member_states};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-/// Queries the k3s cluster in `state`, and returns the etcd members that are down.
-pub(super) async fn query_members_down(connections: &Connections, state: &Value) -> Vec<DownMember> {
+/// Queries the k3s cluster in `state`, and returns the etcd members that are down or unreachable.
+pub(super) async fn query_members_down(connections: &Connections, state: &Value) -> AbsentMembers {
     let Ok(Some(PriorK3sCluster { decoded_cluster, .. })) = server_removal::decode_prior_state(state) else {
-        return Vec::new();
+        return AbsentMembers::default();
     };
     let first_server = decoded_cluster.cluster.servers.keys().next().map_or("", String::as_str);
     let tls = borrow_client_certificate(connections, &decoded_cluster.cluster, first_server).await;
@@ -27,14 +27,13 @@ pub(super) async fn query_members_down(connections: &Connections, state: &Value)
         )
         .with_address_translation(translation)
     });
-    observe_member_states(
+    observe_absent_members(
         etcd_client.as_ref(),
         connections,
         &decoded_cluster.embedded_etcd_as_cluster_model,
         "k3s.service",
     )
     .await
-    .down_members
 }
 
 /// An error if the cluster has voters that neither the state nor the plan has, since the planned nftables rules would

@@ -24,11 +24,24 @@ pub struct UnavailableServers {
     pub unreachable: BTreeSet<String>,
     /// Servers that were reached, and whose members are stopped, can't start, or do not respond.
     pub with_member_down: BTreeSet<String>,
+    /// Unreachable servers with a voter to which no reachable member is connected.
+    pub with_silent_voter: BTreeSet<String>,
+    /// Servers of the other sets whose members run all the same: without a leader, or connected to a reachable member.
+    pub with_member_running: BTreeSet<String>,
 }
 
 impl UnavailableServers {
     pub fn contains(&self, server: &str) -> bool {
         [&self.without_data, &self.unreachable, &self.with_member_down].iter().any(|servers| servers.contains(server))
+    }
+
+    /// Whether the server's member may be gone already, so that a new machine takes nothing away.
+    pub fn may_have_lost_member(&self, server: &str) -> bool {
+        self.contains(server) && !self.with_member_running.contains(server)
+    }
+
+    fn needs_repair(&self, server: &str) -> bool {
+        self.with_member_down.contains(server) || self.with_silent_voter.contains(server)
     }
 }
 
@@ -39,11 +52,13 @@ pub struct MachineReplacementQuorumRisk {
     pub replaced_servers: Vec<String>,
     /// The servers that are not replaced, but can't be counted on for the quorum.
     pub unavailable_servers: Vec<String>,
-    /// The unavailable servers whose members are down.
+    /// The unavailable servers whose members are down or silent.
     pub servers_with_member_down: Vec<String>,
     pub server_count: usize,
-    /// Whether the quorum is lost even if only changed instance IDs, missing data and members that are down are
-    /// counted.
+    /// Whether the cluster has no quorum even before the plan is applied.
+    pub quorum_is_lost_already: bool,
+    /// Whether the quorum is lost even if only changed instance IDs, missing data, and members that are down or silent
+    /// are counted.
     pub quorum_loss_is_certain: bool,
 }
 
@@ -55,11 +70,9 @@ pub fn find_quorum_risk(
 ) -> Option<MachineReplacementQuorumRisk> {
     let mut replaced_servers = Vec::new();
     let mut unavailable_servers = Vec::new();
-    let mut certain_losses = 0;
     for (name, machine) in machines {
         let has_no_data = unavailable.without_data.contains(name);
         let is_down = unavailable.with_member_down.contains(name);
-        certain_losses += usize::from(has_no_data || is_down || *machine == MachinePlan::Replaced);
         match machine {
             // A machine without data takes no vote with it.
             MachinePlan::Replaced | MachinePlan::MayBeReplaced if !has_no_data => replaced_servers.push(name.clone()),
@@ -73,19 +86,32 @@ pub fn find_quorum_risk(
         return None;
     }
 
-    // Replacing the machine of a broken member is its repair.
+    let is_replaced = |name: &str| machines[name] == MachinePlan::Replaced;
+    let is_too_many =
+        |is_lost: &dyn Fn(&str) -> bool| machines.keys().filter(|name| is_lost(name)).count() > tolerated_losses;
+    let is_seen_down =
+        |name: &str| unavailable.without_data.contains(name) || unavailable.with_member_down.contains(name);
+    let casts_no_vote = |name: &str| is_seen_down(name) || unavailable.with_silent_voter.contains(name);
+
+    let takes_needed_member =
+        replaced_servers.iter().any(|name| is_replaced(name) && !unavailable.may_have_lost_member(name))
+            && is_too_many(&|name| is_replaced(name) || casts_no_vote(name));
+    // Replacing the machine of a broken member is its repair, unless the plan discards the data of too many.
     let is_repair = replaced_servers.len() <= tolerated_losses.max(1)
         && replaced_servers.iter().all(|name| unavailable.with_member_down.contains(name));
-    let has_certain_replacement =
-        !is_repair && replaced_servers.iter().any(|name| machines[name] == MachinePlan::Replaced);
+    let takes_needed_data = !is_repair
+        && replaced_servers.iter().any(|name| is_replaced(name))
+        && is_too_many(&|name| is_replaced(name) || is_seen_down(name));
+
     let servers_with_member_down =
-        unavailable_servers.iter().filter(|name| unavailable.with_member_down.contains(*name)).cloned().collect();
+        unavailable_servers.iter().filter(|name| unavailable.needs_repair(name)).cloned().collect();
     Some(MachineReplacementQuorumRisk {
         replaced_servers,
         unavailable_servers,
         servers_with_member_down,
         server_count: machines.len(),
-        quorum_loss_is_certain: has_certain_replacement && certain_losses > tolerated_losses,
+        quorum_is_lost_already: is_too_many(&casts_no_vote),
+        quorum_loss_is_certain: takes_needed_member || takes_needed_data,
     })
 }
 
@@ -152,6 +178,50 @@ mod tests {
         assert_eq!(with([Stays, Stays, Replaced], &["c"]), None);
         assert_eq!(with([Stays, Stays, Replaced], &["b", "c"]), Some(false));
         assert_eq!(with([Stays, Replaced, Replaced], &["b", "c"]), Some(true));
+    }
+
+    /// Each word is a server. A capital letter means that its machine is replaced. Its member is `up`, `stopped`,
+    /// `leaderless`, or on an unreachable server and `connected` or `dead`.
+    fn is_refused(servers: &str) -> bool {
+        let servers = || servers.split(' ').enumerate().map(|(index, word)| (format!("s{index}"), word));
+        let with = |states: &[&str]| {
+            servers().filter(|(_, word)| states.contains(&word.to_lowercase().as_str())).map(|(name, _)| name).collect()
+        };
+        let unavailable = UnavailableServers {
+            without_data: BTreeSet::new(),
+            unreachable: with(&["connected", "dead"]),
+            with_member_down: with(&["stopped", "leaderless"]),
+            with_silent_voter: with(&["dead"]),
+            with_member_running: with(&["connected", "leaderless"]),
+        };
+        let plan = |word: &str| if word.starts_with(char::is_uppercase) { Replaced } else { Stays };
+        let machines = servers().map(|(name, word)| (name, plan(word))).collect();
+        find_quorum_risk(&machines, &unavailable).is_some_and(|risk| risk.quorum_loss_is_certain)
+    }
+
+    #[test]
+    fn an_unreachable_voter_is_lost_unless_a_member_is_connected_to_it() {
+        for servers in ["Up up dead", "Connected up dead", "Up up up dead dead", "Up Dead up up dead"] {
+            assert!(is_refused(servers), "{servers}");
+        }
+        for servers in ["Up up connected", "Up up up up dead", "Up up up connected dead"] {
+            assert!(!is_refused(servers), "{servers}");
+        }
+    }
+
+    #[test]
+    fn a_running_member_keeps_its_machine_without_a_quorum() {
+        assert!(is_refused("Leaderless dead dead"));
+        assert!(is_refused("Leaderless stopped stopped"));
+        assert!(!is_refused("Leaderless up up"), "it is only cut off");
+    }
+
+    #[test]
+    fn a_silent_voter_does_not_block_the_repair_of_lost_members() {
+        for servers in ["up up Dead", "connected Dead dead", "leaderless Stopped dead", "up up Dead Dead dead"] {
+            assert!(!is_refused(servers), "{servers}");
+        }
+        assert!(is_refused("leaderless Dead Dead"), "the data of a majority");
     }
 
     #[test]
