@@ -132,8 +132,8 @@ const KEYS_IGNORED_BY_OPENRC: [&str; 5] = [
      ProtectHome ProtectHostname ProtectKernelLogs ProtectKernelModules ProtectKernelTunables ProtectProc ProtectSystem ReadWritePaths RemoveIPC
      RestrictAddressFamilies RestrictNamespaces RestrictRealtime RestrictSUIDSGID SystemCallArchitectures SystemCallErrorNumber SystemCallFilter",
     // It treats all units alike in these.
-    "After ExecReload Group NoNewPrivileges OnActiveSec Persistent RequiresMountsFor RuntimeDirectoryMode StartLimitIntervalSec TimeoutStopSec UMask
-     Unit UnsetEnvironment WantedBy",
+    "After ExecReload Group NoNewPrivileges OnActiveSec PartOf Persistent RequiresMountsFor RuntimeDirectoryMode StartLimitIntervalSec TimeoutStopSec
+     UMask Unit UnsetEnvironment WantedBy",
     // It has no journal, and describes a service itself.
     "Description Documentation LogLevelMax SyslogIdentifier SyslogLevel",
     // They tune systemd, or the share of the disk.

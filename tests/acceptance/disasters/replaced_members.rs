@@ -130,7 +130,7 @@ fn a_rollback_stops_only_the_machine_from_an_old_image() -> Result<()> {
     terraform.write_file("imports.tf", &import_blocks(&lab, "etcd_member.this", import_by_id)?)?;
     terraform.converge(&of("second", "null")?)?;
     terraform.write_file("main.tf", &of(first_token, &rollback_hcl(&terraform, "saved.db", &[])?)?)?;
-    terraform.run_with_codes("plan", &[])?.expect_refusal("recovery-keeps-old-token", &["`token`"])?;
+    terraform.run_with_codes("plan", &[])?.expect_refusal("recovery-same-token", &["`token`"])?;
 
     let started = member_start_times(&lab, &["a1", "b1"])?;
     run_on(&lab, "c1", &boot_image)?;
