@@ -32,6 +32,8 @@ pub struct ScheduledSnapshotSettings {
     /// How many snapshots are kept on the server at most.
     pub keep: u32,
     pub series: Option<Series>,
+    /// Whether the cluster began from a snapshot, and so may delete those of other series for room.
+    pub is_restored: bool,
     /// The member's quota, which is how far its data may grow.
     pub quota_bytes: u64,
     pub directory: ServerPath,
@@ -197,6 +199,7 @@ pub fn render_script(layout: &Layout, settings: &ScheduledSnapshotSettings) -> S
         epilogue += "publish_time server \"$(date +%s)\"\n";
     }
     let series = settings.series_variable();
+    let restored = if settings.is_restored { "yes" } else { "no" };
     let founded_empty = layout.empty_bootstrap_time_file();
     let (data, quota) = (layout.data_dir(), settings.quota_bytes);
     // A compressed or encrypted copy is made next to the snapshot.
@@ -210,6 +213,7 @@ unit={}
 directory={}
 keep={}
 series={series}
+restored={restored}
 founded_empty={founded_empty}
 data={data}
 quota={quota}

@@ -32,7 +32,7 @@ attributes! {
         directory: String [required, nullable, check(check_directory)],
         /// The name of the cluster that the snapshots were taken from.
         cluster_name: String [required, nullable],
-        /// Lists only the snapshots of the cluster with this `snapshot_series`. `none` selects those that belong to no
+        /// Lists only the snapshots of the cluster with this `snapshot_series`. `none` selects the names without a
         /// series. Default: all.
         series: String [check(check_series)],
         /// Up to 1000 snapshots, newest first.
@@ -76,12 +76,12 @@ fn check_series(value: &Value) -> Option<Diagnostic> {
     Some(Diagnostic::error("Invalid series", detail))
 }
 
-fn snapshot_value(series: Option<Series>, snapshot: &ListedSnapshot) -> Value {
+fn snapshot_value(snapshot: &ListedSnapshot) -> Value {
     object!(STORED {
         file: snapshot.path.as_str(),
         taken_at: snapshot.name.taken_at_rfc3339(),
         revision: snapshot.name.revision,
-        series: series_text(series),
+        series: series_text(snapshot.name.series),
         size: i64::try_from(snapshot.size).ok(),
         encrypted: snapshot.name.is_encrypted
     })
@@ -130,12 +130,9 @@ impl DataSource for SnapshotsDataSource {
         match store.list_snapshots(directory, cluster, clock::now()).await {
             Ok(snapshots) => {
                 let selection = Selection::new(&snapshots, config.known(SNAPSHOTS.series()).map(Series::parse));
-                state.set(SNAPSHOTS.newest(), selection.newest().map(|(series, one)| snapshot_value(series, one)));
+                state.set(SNAPSHOTS.newest(), selection.newest().map(snapshot_value));
                 let listed = selection.newest_first().into_iter().take(MAX_LISTED_SNAPSHOTS);
-                state.set(
-                    SNAPSHOTS.snapshots(),
-                    Vec::from_iter(listed.map(|(series, one)| snapshot_value(series, one))),
-                );
+                state.set(SNAPSHOTS.snapshots(), Vec::from_iter(listed.map(snapshot_value)));
                 if selection.by_series.len() > 1 {
                     let series_lines = describe_series(&selection.by_series);
                     let warning = SharedWarning::SnapshotsOfSeveralClusters { directory, series_lines };

@@ -58,46 +58,66 @@ is_fit() {
   fi
 }
 
-# The snapshots that retention may delete, the oldest first. Names without a series are the cluster's own if it is older than its series, unless they are
-# from before it was founded empty.
-own_files() {
+# list_files own|other: "SERIES PATH" of this cluster's snapshots, or of all others with its name, the oldest first. A cluster without a series owns no
+# name from before it was founded empty.
+list_files() {
   since=$(head -c 100 "$founded_empty" 2>/dev/null | tr -cd 0-9)
   for old in "$directory/$cluster"-*.db; do
     is_snapshot "$cluster" "${old##*/}" || continue
-    case $name_series.$series in
-      . | .0*) [ "$(snapshot_time "$cluster" "${old##*/}")" -ge "${since:-0}" ] || continue ;;
-      "$series.$series") ;;
-      *) continue ;;
-    esac
-    printf '%s\n' "$old"
+    owner=own
+    if [ "$name_series" != "$series" ]; then
+      owner=other
+    elif [ -z "$series" ] && [ "$(snapshot_time "$cluster" "${old##*/}")" -lt "${since:-0}" ]; then
+      owner=other
+    fi
+    if [ $owner = "$1" ]; then printf '%s %s\n' "${name_series:-none}" "$old"; fi
   done
 }
+own_files() { list_files own | cut -d ' ' -f 2; }
+# The snapshots of other series that may go for room, the oldest first: all but the newest of each of the last two series. Only a restored cluster has
+# any, since another one may be empty by mistake.
+superseded_files() {
+  if [ "$restored" != yes ]; then return 0; fi
+  list_files other | awk '
+    { of[NR] = "s" $1; file[NR] = $2 }
+    END {
+      for (i = NR; i > 0 && kept < 2; i--) if (!seen[of[i]]++) { stays[i] = 1; kept++ }
+      for (i = 1; i <= NR; i++) if (!stays[i]) print file[i]
+    }'
+}
+# A sentence on the size of the other series, if there are any.
+other_series_note() {
+  bytes=0
+  for old in $(list_files other | cut -d ' ' -f 2); do bytes=$((bytes + $(stat -c %s "$old"))); done
+  if [ $bytes -gt 0 ]; then
+    echo ". Snapshots of other series than ${series:-none} take $(((bytes + 1048575) / 1048576)) MiB there: delete those that you no longer need"
+  fi
+}
 
-# Deletes the oldest snapshots, but never the newest, until one of $size MiB fits and leaves room for the data. It counts in KiB, by the files' sizes:
-# some file systems free space only later.
+# Deletes superseded snapshots and then the oldest own ones, but never the newest, until one of $size MiB fits and leaves room for the data. It counts
+# in KiB, by the files' sizes: some file systems free space only later.
 make_room() {
   # shellcheck disable=SC2046 # two numbers
   set -- $(stat -f -c '%a %S' "$directory")
-  free=$(($1 * $2 / 1024)) needed=$(((size * copies + reserve) * 1024)) total=$((size * 1024)) deletable=0 last=0
+  free=$(($1 * $2 / 1024)) needed=$(((size * copies + reserve) * 1024)) total=$((size * 1024)) deletable=0
+  newest=$(own_files | tail -n 1)
   # shellcheck disable=SC2046 # These paths have no spaces.
-  set -- $(own_files)
-  for old in "$@"; do
-    deletable=$((deletable + last)) last=$(($(stat -c %s "$old") / 1024))
-    total=$((total + last))
-  done
+  set -- $(superseded_files) $(own_files | sed '$d')
+  for old in "$@"; do deletable=$((deletable + $(stat -c %s "$old") / 1024)); done
+  total=$((total + deletable))
+  if [ -n "$newest" ]; then total=$((total + $(stat -c %s "$newest") / 1024)); fi
   if [ $((free + deletable)) -lt $needed ]; then
-    none 75 "$((free / 1024)) MiB are free in $directory, and old snapshots could free $((deletable / 1024)). The new one needs $((size * copies)); $reserve more have to stay free"
+    none 75 "$((free / 1024)) MiB are free in $directory, and old snapshots could free $((deletable / 1024)). The new one needs $((size * copies)); $reserve more have to stay free$(other_series_note)"
   fi
   for_data=$((quota / 1024))
   if device=$(stat -L -c %d "$data" 2>/dev/null) && [ "$device" != "$(stat -L -c %d "$directory")" ]; then for_data=0; fi
-  while [ $# -gt 1 ]; do
+  for old in "$@"; do
     stays_free=$((free - size * 1024))
     if [ $free -ge $needed ] && { [ $stays_free -ge $for_data ] || [ $stays_free -ge $total ]; }; then break; fi
-    last=$(($(stat -c %s "$1") / 1024))
-    rm -f "$1" || none 1 "$1 can't be deleted"
-    echo "deleted $1 for room"
-    free=$((free + last)) total=$((total - last))
-    shift
+    freed=$(($(stat -c %s "$old") / 1024))
+    rm -f "$old" || none 1 "$old can't be deleted"
+    echo "deleted $old for room"
+    free=$((free + freed)) total=$((total - freed))
   done
 }
 

@@ -15,6 +15,7 @@ fn hourly_schedule(keep: u32) -> (Layout, ScheduledSnapshotSettings) {
         calendar_expression: "hourly".into(),
         keep,
         series: Series::parse("3fa9c2d1"),
+        is_restored: false,
         quota_bytes: 2 << 30,
         directory: ServerPath::parse("/snapshots").unwrap(),
         etcd_binary: ServerPath::parse("/tools/etcd").unwrap(),
@@ -282,8 +283,8 @@ fn the_disk_is_not_filled() {
 }
 
 #[test]
-fn names_without_a_series_age_out_only_in_a_cluster_that_is_older_than_its_series() {
-    for (series, stay) in [("03fa9c2d", 1), ("", 1), ("3fa9c2d1", 2)] {
+fn names_without_a_series_age_out_only_in_a_cluster_without_one() {
+    for (series, stay) in [("03fa9c2d", 2), ("", 1), ("3fa9c2d1", 2)] {
         let server = FakeServer::new(1);
         let old = ["main-20240101T000000Z-r9.db", "main-20250101T000000Z-r5.db"];
         old.iter().for_each(|name| server.add_snapshot_file(name));
@@ -336,6 +337,50 @@ fn snapshots_leave_room_for_the_data() {
     assert_eq!(old_snapshots_that_stay(300, &format!("quota={}", 200 << 20)), Some(5), "the quota stays free");
 }
 
+/// Runs the script beside snapshots of 100 MiB, which have these series from the oldest on. Returns the positions of
+/// those that stay, or the reason for a refusal.
+fn positions_that_stay(series: &[&str], free_mib: u64, assignments: &str) -> Result<Vec<usize>, String> {
+    let server = FakeServer::new(24);
+    server.set_endpoint_status(&HEALTHY_STATUS_JSON.replace("1024", &((100 << 20) - 1).to_string()));
+    let name = |(position, series)| format!("main-2025010{}T000000Z-r5{series}.db", position + 1);
+    let names = Vec::from_iter(series.iter().enumerate().map(name));
+    for name in &names {
+        fs::File::create(server.path("snapshots").join(name)).unwrap().set_len(100 << 20).unwrap();
+    }
+    let stat = format!("case $1 in -f) echo {free_mib} 1048576 ;; *) PATH=/usr/bin:/bin exec stat \"$@\" ;; esac");
+    server.install_fake_tool("stat", &stat);
+    server.set(&format!("data=/proc {assignments}"));
+
+    let output = server.run_script();
+    let left = server.snapshot_file_names();
+    if !output.status.success() {
+        assert_eq!(left, names);
+        return Err(String::from_utf8(output.stderr).unwrap());
+    }
+    Ok((0..names.len()).filter(|position| left.contains(&names[*position])).collect())
+}
+
+/// The series of two restores ago reads as the same number as that of the last one.
+const FOUR_SERIES: [&str; 8] = ["", "", "-10000e01", "-10000e01", "-00100000", "-00100000", "-3fa9c2d1", "-3fa9c2d1"];
+
+#[test]
+fn a_restored_cluster_deletes_other_series_first_and_only_for_room() {
+    let stay = |free, reserve: u32| positions_that_stay(&FOUR_SERIES, free, &format!("restored=yes reserve={reserve}"));
+    assert_eq!(stay(100, 0), Ok(Vec::from_iter(0..8)));
+    assert_eq!(stay(0, 0), Ok(Vec::from_iter(1..8)));
+    assert_eq!(stay(0, 300), Ok(vec![3, 5, 6, 7]));
+    assert_eq!(stay(0, 400), Ok(vec![3, 5, 7]));
+    assert!(stay(0, 401).unwrap_err().contains(" 600 MiB"));
+    assert_eq!(positions_that_stay(&FOUR_SERIES[..6], 0, "restored=yes reserve=300"), Ok(vec![3, 5]), "its first");
+}
+
+#[test]
+fn a_cluster_that_was_not_restored_keeps_other_series_and_names_their_size() {
+    assert_eq!(positions_that_stay(&FOUR_SERIES, 0, ""), Ok(vec![0, 1, 2, 3, 4, 5, 7]));
+    assert!(positions_that_stay(&FOUR_SERIES, 0, "reserve=1").unwrap_err().contains(" 600 MiB"));
+    assert!(!positions_that_stay(&FOUR_SERIES[6..], 0, "reserve=1").unwrap_err().contains("series"));
+}
+
 #[test]
 fn directories_that_are_removed_with_the_member_are_refused() {
     let layout = Layout::new(&ClusterName::parse("main").unwrap(), Some("/data/etcd")).unwrap();
@@ -366,6 +411,7 @@ fn systemd_accepts_the_unit_files() {
         calendar_expression: "*-*-* 03:30 UTC".into(),
         keep: 3,
         series: Series::parse("3fa9c2d1"),
+        is_restored: false,
         quota_bytes: 2 << 30,
         directory: ServerPath::parse("/var/lib/etcd-snapshots/main").unwrap(),
         etcd_binary: ServerPath::parse("/usr/local/lib/etcd/3.6.16/etcd").unwrap(),

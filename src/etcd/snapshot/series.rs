@@ -36,10 +36,10 @@ impl Series {
         Self(u32::from_be_bytes([a, b, c, d]) % FIRST_RANDOM_SERIES)
     }
 
-    /// Whether the cluster is older than its series, and so may have snapshots without one.
+    /// Whether the cluster got this series at its create, and not later, as an adopted one does.
     #[must_use]
-    pub fn continues_names_without_series(self) -> bool {
-        self.0 < FIRST_RANDOM_SERIES
+    pub fn was_drawn(self) -> bool {
+        self.0 >= FIRST_RANDOM_SERIES
     }
 }
 
@@ -64,7 +64,9 @@ mod tests {
         for byte in [0, 0x0f, 0xef, 0xf0, 0xff] {
             let text = Series::from_random_bytes([byte; 16]).to_string();
             assert!(text.len() == DIGITS && !text.starts_with('0'), "{text}");
+            assert!(Series::from_random_bytes([byte; 16]).was_drawn());
         }
+        assert!(!Series::of_existing_cluster("token", None).was_drawn());
         let ca = |contents: &str| pem::encode(&pem::Pem::new("CERTIFICATE", contents));
         let of = |token, ca: Option<&str>| Series::of_existing_cluster(token, ca).to_string();
         assert_eq!(of("token", None), "0c469e9d");

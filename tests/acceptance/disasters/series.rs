@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
 
 use super::bucket::take_and_copy_snapshot;
+use super::rollback::save_snapshot;
 use super::snapshots::snapshot_hcl;
 use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::etcd_version::TESTED_ETCD_VERSION;
@@ -158,5 +159,39 @@ fn an_empty_cluster_keeps_the_backup_at_its_path() -> Result<()> {
     store.set_fault("")?;
     terraform.run_with_codes("apply", &[])?.expect_warning("snapshot-file-kept", &["s3://backups/main.db.before-"])?;
     ensure!(kept()? == real);
+    Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn only_a_restored_cluster_deletes_earlier_series_for_room() -> Result<()> {
+    const DIRECTORY: &str = "/var/lib/etcd-snapshots/main";
+    const TAKE: &str = "systemctl start etcd-snapshot@main";
+    let lab = LabSpec::standard(&lab_prefix("series-room")).only_hosts(&["a1"]).start()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let base = Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?
+        .with_member("snapshots", "{ schedule = \"2099-01-01\" }");
+    let earlier = [1, 2, 3].map(|day| format!("main-2020010{day}T000000Z-r5-aaaaaaaa.db"));
+    // They leave less than the 512 MiB that have to stay free.
+    let fill = format!(
+        "set -e; mkdir -p {DIRECTORY}; mount -t tmpfs -o size=530m,mode=700 small {DIRECTORY}; cd {DIRECTORY}
+        for name in {}; do head -c 10485760 /dev/zero >$name; done",
+        earlier.join(" ")
+    );
+    run_on(&lab, "a1", &fill)?;
+    terraform.converge(&base.render())?;
+    ensure!(!lab.exec("a1", TAKE)?.success(), "a snapshot was taken");
+    let plan = terraform.run_with_codes("plan", &[])?;
+    ensure!(plan.flat_text().contains("take 30 MiB"), "{plan}");
+    save_snapshot(&lab, &terraform, "good.db")?;
+    terraform.write_file("main.tf", &base.clone().with_member("on_destroy", hcl_string("keep_data")).render())?;
+    terraform.apply()?;
+    terraform.destroy()?;
+
+    terraform.converge(&base.with_cluster("restore", "{ snapshot_file = \"good.db\" }").render())?;
+    run_on(&lab, "a1", TAKE)?;
+    let left = run_on(&lab, "a1", &format!("ls {DIRECTORY}"))?;
+    let left = Vec::from_iter(left.lines());
+    ensure!(left.len() == 2 && left[0] == earlier[2] && left[1].contains(&series(&terraform)?), "{left:?}");
     Ok(())
 }

@@ -144,13 +144,17 @@ fn the_copies_of_an_older_provider_keep_their_names() -> Result<()> {
     terraform.write_file("restore.tf", SNAPSHOTS_EXAMPLE)?;
     ensure!(newest_by_the_guide(&terraform, &[])?.ends_with(&first));
     let second = take()?;
-    let newest = newest_by_the_guide(&terraform, &[])?;
+    let series = terraform.attributes("etcd_cluster.main")?["snapshot_series"].as_str().map(str::to_owned);
+    let series = series.context("no series")?;
+    let newest = newest_by_the_guide(&terraform, &[&format!("-var=series={series}")])?;
     ensure!(newest.ends_with(&second));
-    ensure!(run_on(&lab, "a1", "ls /var/lib/etcd-snapshots/main")?.lines().count() == 1, "the old name ages out");
+    // A name without the series is another series, which retention leaves alone.
+    let others = Vec::from_iter((!first.contains(&series)).then_some(first));
+    ensure!(run_on(&lab, "a1", "ls /var/lib/etcd-snapshots/main")?.lines().count() == others.len() + 1);
 
     terraform.converge(&configuration.with_cluster("recovery", rollback_hcl(&terraform, &newest, &[])?).render())?;
     let third = take()?;
-    assert_eq!(store.snapshot_names("etcd/a1"), [first, third]);
+    assert_eq!(store.snapshot_names("etcd/a1"), [others, vec![third]].concat());
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Sorts listed snapshots into their series, and chooses the one to restore. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::core::membership::recovery::RECOVERY_REVISION_BUMP;
 use crate::etcd::snapshot::series::Series;
@@ -9,7 +9,7 @@ use crate::store::ListedSnapshot;
 /// A server that a recovery left behind may go on uploading. Its revisions are lower by more than this.
 const MAX_REVISIONS_BEHIND: i64 = RECOVERY_REVISION_BUMP / 2;
 
-/// The oldest first. `None` has the snapshots that belong to no series.
+/// The oldest first. `None` is the series `none`, of the names without one.
 pub(super) type SnapshotsBySeries<'a> = BTreeMap<Option<Series>, Vec<&'a ListedSnapshot>>;
 
 pub(super) struct Selection<'a> {
@@ -19,40 +19,25 @@ pub(super) struct Selection<'a> {
 impl<'a> Selection<'a> {
     /// Keeps the snapshots of the `wanted` series, or all without one.
     pub(super) fn new(oldest_first: &'a [ListedSnapshot], wanted: Option<Option<Series>>) -> Self {
-        // A wanted series may have no name of its own yet.
-        let known = oldest_first.iter().filter_map(|snapshot| snapshot.name.series).chain(wanted.flatten());
-        let heirs = BTreeSet::from_iter(known.filter(|series| series.continues_names_without_series()));
-        // A name without a series that is later than the heir's first own name is another cluster's.
-        let has_taken_over = |heir: &Series| {
-            let mut since_its_first = oldest_first.iter().skip_while(|snapshot| snapshot.name.series != Some(*heir));
-            since_its_first.all(|snapshot| snapshot.name.series.is_some())
-        };
-        let heir = heirs.first().copied().filter(|_| heirs.len() == 1).filter(has_taken_over);
-
         let mut by_series = SnapshotsBySeries::new();
         for snapshot in oldest_first {
-            by_series.entry(snapshot.name.series.or(heir)).or_default().push(snapshot);
+            by_series.entry(snapshot.name.series).or_default().push(snapshot);
         }
         by_series.retain(|series, _| wanted.is_none_or(|wanted| wanted == *series));
         Self { by_series }
     }
 
-    pub(super) fn newest_first(&self) -> Vec<(Option<Series>, &'a ListedSnapshot)> {
-        let all = self.by_series.iter().flat_map(|(series, snapshots)| snapshots.iter().map(|one| (*series, *one)));
-        let mut all = Vec::from_iter(all);
-        all.sort_by_key(|(_, snapshot)| std::cmp::Reverse(*snapshot));
+    pub(super) fn newest_first(&self) -> Vec<&'a ListedSnapshot> {
+        let mut all = Vec::from_iter(self.by_series.values().flatten().copied());
+        all.sort_by_key(|snapshot| std::cmp::Reverse(*snapshot));
         all
     }
 
     /// `None` unless there is exactly one series.
-    pub(super) fn newest(&self) -> Option<(Option<Series>, &'a ListedSnapshot)> {
-        let (series, snapshots) = self.by_series.first_key_value().filter(|_| self.by_series.len() == 1)?;
-        // A name without a series may be another cluster's.
-        let has_own_name = snapshots.iter().any(|snapshot| snapshot.name.series.is_some());
-        let candidates = || snapshots.iter().filter(|snapshot| snapshot.name.series.is_some() == has_own_name);
-        let highest = candidates().map(|snapshot| snapshot.name.revision).max()?;
-        let newest = candidates().rfind(|snapshot| highest - snapshot.name.revision <= MAX_REVISIONS_BEHIND)?;
-        Some((*series, newest))
+    pub(super) fn newest(&self) -> Option<&'a ListedSnapshot> {
+        let (_, snapshots) = self.by_series.first_key_value().filter(|_| self.by_series.len() == 1)?;
+        let highest = snapshots.iter().map(|snapshot| snapshot.name.revision).max()?;
+        snapshots.iter().copied().rfind(|snapshot| highest - snapshot.name.revision <= MAX_REVISIONS_BEHIND)
     }
 }
 
@@ -72,8 +57,8 @@ mod tests {
         };
         let snapshots = Vec::from_iter(names.iter().enumerate().map(listed));
         let selection = Selection::new(&snapshots, wanted.map(Series::parse));
-        let series = selection.newest_first().into_iter().rev().map(|(series, _)| series_text(series));
-        (series.collect(), selection.newest().map(|(_, snapshot)| snapshot.path.clone()))
+        let series = selection.newest_first().into_iter().rev().map(|snapshot| series_text(snapshot.name.series));
+        (series.collect(), selection.newest().map(|snapshot| snapshot.path.clone()))
     }
 
     fn newest(names: &[&str], wanted: Option<&str>) -> String {
@@ -91,14 +76,14 @@ mod tests {
     }
 
     #[test]
-    fn names_without_a_series_belong_to_the_only_cluster_that_is_older_than_its_series() {
+    fn names_without_a_series_are_the_series_none() {
         assert_eq!(select(&["7"], None), (vec!["none".into()], Some("7".into())));
-        assert_eq!(select(&["7"], Some("0aaaaaaa")), (vec!["0aaaaaaa".into()], Some("7".into())));
-        assert_eq!(select(&["9", "8-0aaaaaaa"], None), (vec!["0aaaaaaa".into(); 2], Some("8-0aaaaaaa".into())));
-        assert_eq!(newest(&["7", "8-0aaaaaaa"], Some("0bbbbbbb")), "");
-        for others in [&["7", "8-aaaaaaaa"][..], &["7", "8-0aaaaaaa", "9-0bbbbbbb"], &["6", "8-0aaaaaaa", "7"]] {
-            assert_eq!((select(others, None).0[0].as_str(), newest(others, None).as_str()), ("none", ""));
-            assert_eq!(newest(others, Some("none")), "7");
+        assert_eq!(select(&["7"], Some("0aaaaaaa")), (vec![], None));
+        for series in ["0aaaaaaa", "aaaaaaaa"] {
+            let names = ["7", &format!("8-{series}")];
+            assert_eq!(select(&names, None), (vec!["none".into(), series.into()], None));
+            assert_eq!(newest(&names, Some("none")), "7");
+            assert_eq!(newest(&names, Some(series)), names[1]);
         }
     }
 

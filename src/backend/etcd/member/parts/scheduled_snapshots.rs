@@ -17,6 +17,7 @@ use crate::etcd::layout::Layout;
 use crate::etcd::restore;
 use crate::etcd::scheduled_snapshots::bucket::{self as upload, ca_file, secret_key_file};
 use crate::etcd::scheduled_snapshots::{self, ScheduledSnapshotSettings};
+use crate::etcd::snapshot::series::Series;
 use crate::etcd::version::Version;
 use crate::fleet::shell_fragments::SCHEDULED_SNAPSHOT_FUNCTIONS;
 use crate::host::{PRIVILEGE_FUNCTIONS, Script};
@@ -117,6 +118,9 @@ fn desired_snapshot_setup(
         calendar_expression: model.schedule.clone(),
         keep: model.keep.unwrap_or(DEFAULT_SNAPSHOTS_KEPT),
         series: member.cluster.series(),
+        // A create that draws a series also records an empty bootstrap. An import finds both on the servers.
+        is_restored: member.cluster.series().is_some_and(Series::was_drawn)
+            && member.cluster.founded_empty_at.is_none(),
         quota_bytes: effective_quota_bytes(
             member.config.as_ref().and_then(|options| Some(options.get(QUOTA_OPTION)?.as_str())),
         ),

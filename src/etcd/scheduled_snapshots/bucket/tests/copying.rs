@@ -115,6 +115,7 @@ impl Server<'_> {
             calendar_expression: "hourly".into(),
             keep: 1,
             series: self.series,
+            is_restored: false,
             quota_bytes: 2 << 30,
             directory: ServerPath::parse("/snapshots").unwrap(),
             etcd_binary: ServerPath::parse("/tools/etcd").unwrap(),

@@ -124,6 +124,7 @@ fn bucket_test_and_upload_scripts(access_key: Option<&str>) -> [(String, &'stati
         calendar_expression: "hourly".into(),
         keep: 1,
         series: Series::parse("3fa9c2d1"),
+        is_restored: false,
         quota_bytes: 2 << 30,
         directory: ServerPath::parse("/snapshots").unwrap(),
         etcd_binary: ServerPath::parse("/tools/etcd").unwrap(),
