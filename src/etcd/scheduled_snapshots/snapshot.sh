@@ -35,9 +35,9 @@ is_fit() {
   member=$(number "$status" member_id)
   case $status in
     *'"isLearner":true'*)
-      passes=no
-      why="the member is a learner, which may not have all data yet; a voter's server takes one"
-      return 1
+      # Every member that joins is one for a while, so this is no failure.
+      echo "skipped: the member is a learner, which may not have all data yet; a voter's server takes one"
+      exit 0
       ;;
     # etcd 3.7 prints one space or two, depending on its build.
     *"memberID:$member alarm:CORRUPT"* | *"memberID:$member  alarm:CORRUPT"*)

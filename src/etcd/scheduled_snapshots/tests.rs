@@ -240,7 +240,6 @@ fn no_snapshot_is_taken_of_data_that_may_be_stale() {
         assert!(code == 75 && reported.contains(words), "{code}: {reported}");
     };
     refused(&HEALTHY_STATUS_JSON.replace("\"leader\":8,", ""), "knows no leader");
-    refused(&HEALTHY_STATUS_JSON.replace("\"errors\"", "\"isLearner\":true,\"errors\""), "is a learner");
     refused(&HEALTHY_STATUS_JSON.replace("memberID:9", "memberID:8"), "CORRUPT is raised for this member");
     refused(&HEALTHY_STATUS_JSON.replace("memberID:9", "memberID:8 "), "CORRUPT is raised for this member");
     server.create_marker_file("no-quorum");
@@ -250,6 +249,17 @@ fn no_snapshot_is_taken_of_data_that_may_be_stale() {
     );
     server.create_marker_file("stopped");
     refused("", "the member does not run (etcd-main.service)");
+}
+
+#[test]
+fn a_learner_skips_its_snapshot_without_failing() {
+    let server = FakeServer::new(1);
+    let old = "main-20250101T000000Z-r5-3fa9c2d1.db";
+    server.add_snapshot_file(old);
+    server.set_endpoint_status(&HEALTHY_STATUS_JSON.replace("\"errors\"", "\"isLearner\":true,\"errors\""));
+    let output = server.run_script();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(server.snapshot_file_names(), [old]);
 }
 
 #[test]

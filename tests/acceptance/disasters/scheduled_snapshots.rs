@@ -373,11 +373,10 @@ fn a_learner_takes_no_snapshot() -> Result<()> {
     eventually("c1 is a learner that answers", || {
         Ok(of_c1("a1")?.is_learner && run_etcdctl(&lab, "c1", "endpoint status").is_ok())
     })?;
-    assert_snapshot_refused(
-        &lab,
-        "c1",
-        "no snapshot was taken: the member is a learner, which may not have all data yet",
-    )?;
+    let before = snapshot_files(&lab, "c1")?;
+    run_on(&lab, "c1", TAKE_SNAPSHOT_COMMAND)?;
+    assert_eq!(run_on(&lab, "c1", "systemctl show -p Result --value etcd-snapshot@main.service")?, "success");
+    assert_eq!(snapshot_files(&lab, "c1")?, before);
     eventually("c1 is a voter", || {
         let promoted = run_etcdctl(&lab, "a1", &format!("member promote {:x}", of_c1("a1")?.id));
         Ok(promoted.is_ok() && !of_c1("a1")?.is_learner)
