@@ -53,6 +53,10 @@ impl SnapshotInfo {
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("{path} can't be read: {source}. The file has to be on the machine that runs Terraform, {}", gethostname::gethostname().to_string_lossy())]
+    NotOpened { path: String, source: io::Error },
+    #[error("{path} can't be downloaded: {source}. Check the URL and the provider's `s3`, and repeat the command")]
+    NotDownloaded { path: String, source: io::Error },
+    #[error("{path} can't be read: {source}")]
     Unreadable { path: String, source: io::Error },
     #[error("{path} can't be unpacked: {cause}")]
     NotUnpacked { path: String, cause: compression::UnpackError },
@@ -210,7 +214,7 @@ pub(crate) fn read_short_leases(file: &mut File, name: &str) -> Result<Vec<i64>,
 
 pub(crate) fn open_regular_file(path: &Path) -> Result<File, SnapshotError> {
     crate::input::file::open_regular(path)
-        .map_err(|source| SnapshotError::Unreadable { path: path.display().to_string(), source })
+        .map_err(|source| SnapshotError::NotOpened { path: path.display().to_string(), source })
 }
 
 fn to_snapshot_error(path: &str, error: bbolt_reader::DatabaseError) -> SnapshotError {

@@ -81,13 +81,17 @@ impl Stores {
     pub async fn fetch_decrypt_and_verify(&self, file: &str) -> Result<VerifiedLocalSnapshot, SnapshotError> {
         let unreadable = |source| SnapshotError::Unreadable { path: file.to_owned(), source };
         let store = self.store_for_path(file);
-        let metadata = store.metadata(file).await.map_err(unreadable)?;
+        let not_fetched = |source| match store.is_on_local_disk() {
+            true => SnapshotError::NotOpened { path: file.to_owned(), source },
+            false => SnapshotError::NotDownloaded { path: file.to_owned(), source },
+        };
+        let metadata = store.metadata(file).await.map_err(not_fetched)?;
         if let Some((known, snapshot)) = self.fetched.lock().await.get(file)
             && Some(known) == metadata.as_ref()
         {
             return Ok(snapshot.clone());
         }
-        let download = store.download_if_remote(file).await.map_err(unreadable)?;
+        let download = store.download_if_remote(file).await.map_err(not_fetched)?;
         let path = file.to_owned();
         let identity = self.age_identity.clone();
         let verification = tokio::task::spawn_blocking(move || decrypt_and_verify(download, path, identity.as_ref()));
@@ -119,4 +123,17 @@ fn decrypt_and_verify(
     let snapshot_info = snapshot::verify(&mut contents, &path)?;
     let short_leases = snapshot::read_short_leases(&mut contents, &path)?.into();
     Ok(VerifiedLocalSnapshot { path, contents: Arc::new(Mutex::new(contents.into())), snapshot_info, short_leases })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_local_path_is_looked_for_on_this_machine() {
+        // Without settings, no request is sent.
+        let error = async |file| Stores::default().fetch_decrypt_and_verify(file).await.err().unwrap();
+        assert!(matches!(error("s3://backups/main.db").await, SnapshotError::NotDownloaded { .. }));
+        assert!(matches!(error("/nowhere/main.db").await, SnapshotError::NotOpened { .. }));
+    }
 }

@@ -92,8 +92,8 @@ fn invalid_files_are_told_apart() {
     // Cut off at a sector, with something behind it that could be a checksum.
     assert!(matches!(read_snapshot_from_bytes(&complete[..12_288 + 32]), Err(SnapshotError::ChecksumMismatch { .. })));
     let missing = read_and_verify(Path::new("/nowhere/at/all")).unwrap_err();
-    assert!(matches!(missing, SnapshotError::Unreadable { .. }), "{missing}");
-    assert!(matches!(read_and_verify(Path::new("/")), Err(SnapshotError::Unreadable { .. })));
+    assert!(matches!(missing, SnapshotError::NotOpened { .. }), "{missing}");
+    assert!(matches!(read_and_verify(Path::new("/")), Err(SnapshotError::NotOpened { .. })));
 }
 
 proptest! {

@@ -9,7 +9,8 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::{
-    Attribute, Attributes, GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
+    Attribute, Attributes, BackoffConfig, GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _,
+    RetryConfig,
 };
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -29,6 +30,11 @@ const MAX_LISTED_PATH_BYTES: usize = 200;
 /// The time limit of a listing, since a store could send empty pages without end.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
+/// `object_store` counts all breaks and refusals of one download together, and never shortens its pause again. So the
+/// pause stays short, and the retries suffice for 100 breaks and, at the shortest pause, an outage of 50 s.
+const DOWNLOAD_RETRIES: usize = 200;
+const DOWNLOAD_BACKOFF: BackoffConfig =
+    BackoffConfig { init_backoff: Duration::from_millis(500), max_backoff: Duration::from_secs(1), base: 2.0 };
 const WRITE_ID_METADATA_KEY: Attribute = Attribute::Metadata(std::borrow::Cow::Borrowed("written"));
 
 /// The endpoint and credentials of an S3 store. Amazon's environment variables supply the settings that are missing.
@@ -206,8 +212,8 @@ impl ObjectHandle {
     /// If the download fails too often, or the object has another size.
     pub async fn download(&self, size: u64, mut output: File) -> Result<(), S3Error> {
         let retry_timeout = RETRY_TIMEOUT + http::transfer_time_limit(size);
-        let client =
-            self.builder.clone().with_retry(RetryConfig { retry_timeout, ..RetryConfig::default() }).build()?;
+        let retry = RetryConfig { backoff: DOWNLOAD_BACKOFF, max_retries: DOWNLOAD_RETRIES, retry_timeout };
+        let client = self.builder.clone().with_retry(retry).build()?;
         let mut log = TransferLog::new(format!("downloading {}", self.location.key), size);
         let mut chunks = client.get(&self.location.key).await?.into_stream().take_until(self.stop.cancelled()).boxed();
         let mut received_bytes = 0;
@@ -282,6 +288,9 @@ async fn put_parts(
         upload.put_part(part.into()).await?;
     }
 }
+
+#[cfg(test)]
+mod download_tests;
 
 #[cfg(test)]
 mod tests {
