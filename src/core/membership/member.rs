@@ -324,17 +324,17 @@ fn step_before_version_change(memory: &MemberRunMemory, desired: &DesiredMember)
     }
 }
 
-/// The first member of an upgrade takes a snapshot, since the old version can't read the converted data.
+/// The first running voter of an upgrade that has `snapshots` takes one, since the old version can't read the converted
+/// data. Others may already run the new version, as a stopped member does at once: etcd converts nothing while this
+/// one runs the old version.
 fn snapshot_step_before_upgrade(memory: &MemberRunMemory, desired: &DesiredMember) -> Option<Step> {
-    let is_old = |minor: u64| minor < desired.minor_version;
-    let is_first = memory.minor_version_before_change.is_some_and(is_old)
-        && memory.reported_versions.as_ref()?.reports.iter().all(|report| is_old(report.running_minor));
+    let is_upgraded = memory.minor_version_before_change.is_some_and(|minor| minor < desired.minor_version);
     // A learner can't take one.
     let is_voter = matches!(
         memory.observed_cluster,
         Some(ObservedCluster::HasLeader(ClusterWithLeader { own_member_list_status: MemberListStatus::Voter, .. }))
     );
-    (is_first && is_voter && desired.has_scheduled_snapshots && !memory.took_snapshot_before_upgrade)
+    (is_upgraded && is_voter && desired.has_scheduled_snapshots && !memory.upgrade_snapshot_is_done)
         .then_some(Step::PerformOperation(Operation::TakeSnapshotBeforeUpgrade))
 }
 

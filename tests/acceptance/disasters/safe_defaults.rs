@@ -100,3 +100,19 @@ fn a_minor_upgrade_begins_with_one_snapshot_or_not_at_all() -> Result<()> {
     assert_eq!(count_snapshots(&lab)?, 1);
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_minor_upgrade_with_a_stopped_member_takes_one_snapshot() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("upgrade-stopped")).only_hosts(&HOSTS).start()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let at = |version| {
+        let configuration = Configuration::new(&lab, &HOSTS, version)?;
+        anyhow::Ok(configuration.with_member("snapshots", "{ schedule = \"2099-01-01\" }").render())
+    };
+    terraform.converge(&at("3.5.30")?)?;
+    run_on(&lab, "c1", "systemctl stop etcd-main")?;
+    terraform.converge(&at("3.6.16")?)?;
+    assert_eq!(count_snapshots(&lab)?, 1);
+    Ok(())
+}

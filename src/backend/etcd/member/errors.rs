@@ -259,7 +259,7 @@ pub(crate) enum MemberApplyError {
     )]
     SnapshotScheduleBlocked { server: String, setting: FaultySnapshotSetting, why: String },
     #[error(
-        "server {server} could not take a snapshot before the upgrade: {why}. No member was upgraded. Correct that, and apply again. If the cure is \
+        "server {server} could not take a snapshot before the upgrade: {why}. The upgrade has stopped, and the data is not converted. Correct that, and apply again. If the cure is \
          a change of `snapshots`, apply it with the old `version` first. To upgrade without a snapshot, remove `snapshots`"
     )]
     NoSnapshotBeforeUpgrade { server: String, why: String },

@@ -23,8 +23,8 @@ impl MemberApplyContext<'_> {
         host.run_checked(&script).await.map(drop)
     }
 
-    /// Does nothing on a server that has no such service yet.
-    pub(super) async fn take_snapshot_before_upgrade(&self, host: &Host) -> Result<(), MemberApplyError> {
+    /// Returns `false` on a server that has no such service yet.
+    pub(super) async fn take_snapshot_before_upgrade(&self, host: &Host) -> Result<bool, MemberApplyError> {
         let script = self.snapshot_script("taking a snapshot before the upgrade");
         let script = script.with_fixed_timeout(SNAPSHOT_TIMEOUT).line(include_str!("snapshot_now.sh"));
         let mut run = Box::pin(host.run_checked(&script));
@@ -36,7 +36,7 @@ impl MemberApplyContext<'_> {
             }
         };
         match output.value("failed") {
-            None => Ok(()),
+            None => Ok(output.value("taken").is_some()),
             Some(why) => Err(MemberApplyError::NoSnapshotBeforeUpgrade {
                 server: self.decoded.member.server.clone(),
                 why: to_single_line(why),

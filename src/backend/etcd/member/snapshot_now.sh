@@ -1,4 +1,4 @@
-# Runs the service $taker to its end, if the server has it. Tells `failed` why it took no snapshot.
+# Runs the service $taker to its end, if the server has it. Tells `taken`, or `failed` why it took no snapshot.
 if has_unit "$taker"; then
   refusal=
   if ! said=$({ service_do start "$taker" && wait; } 2>&1); then refusal=${said:-the service did not start}; fi
@@ -8,5 +8,7 @@ if has_unit "$taker"; then
     tell failed "${why:-see the log of $taker}"
   elif [ -n "$refusal" ]; then
     tell failed "$refusal"
+  else
+    tell taken yes
   fi
 fi

@@ -361,7 +361,9 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::IrreversibleUpgrade { cluster, new_version, takes_snapshot } => {
                 let snapshot = match takes_snapshot {
-                    true => "The first member takes a snapshot before it stops.",
+                    true => {
+                        "The first running voter with `snapshots` takes one before it stops. If none runs, no snapshot is taken."
+                    }
                     false => "Take a snapshot of the cluster before you apply.",
                 };
                 let second_restart = if new_version.nearest_known_minor() == MinorVersion::V3_7 {

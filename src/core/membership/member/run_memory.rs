@@ -55,7 +55,8 @@ pub struct MemberRunMemory {
     pub reported_versions: Option<ClusterVersions>,
     /// Whether the run has begun or canceled a downgrade of the cluster.
     pub began_or_canceled_downgrade: bool,
-    pub took_snapshot_before_upgrade: bool,
+    /// Whether this member has tried the snapshot before an upgrade, or another one has taken it in this run.
+    pub upgrade_snapshot_is_done: bool,
 }
 
 impl MemberRunMemory {

@@ -1,5 +1,6 @@
 mod bootstrap;
 mod properties;
+mod upgrade;
 
 use super::*;
 use crate::membership::data::damage::DataDamage;

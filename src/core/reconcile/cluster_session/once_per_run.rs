@@ -16,6 +16,7 @@ struct OncePerRunTrackerState {
     reported_message_keys: BTreeSet<String>,
     /// The servers on which this run has written, or is writing, the marker that the cluster was bootstrapped.
     servers_marked_bootstrapped: BTreeSet<String>,
+    has_snapshot_before_upgrade: bool,
 }
 
 impl OncePerRunTracker {
@@ -40,6 +41,15 @@ impl OncePerRunTracker {
     /// Leaves the task with this `key` to the next call.
     pub fn unmark(&self, key: &str) {
         self.state.lock().reported_message_keys.remove(key);
+    }
+
+    pub(crate) fn record_snapshot_before_upgrade(&self) {
+        self.state.lock().has_snapshot_before_upgrade = true;
+    }
+
+    /// Whether a member has taken the snapshot that precedes a minor upgrade.
+    pub(crate) fn has_snapshot_before_upgrade(&self) -> bool {
+        self.state.lock().has_snapshot_before_upgrade
     }
 
     /// Reserves the task of writing the marker on `server` that the cluster was bootstrapped. Returns `false` if

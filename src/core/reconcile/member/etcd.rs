@@ -46,8 +46,8 @@ pub trait Backend: super::Backend {
     /// Enables the cluster's downgrade to the desired version if `begins` is true, and otherwise cancels the downgrade
     /// in progress.
     fn begin_or_cancel_downgrade(&self, begins: bool) -> impl Future<Output = Result<(), Self::Error>> + Send;
-    /// Has the server take a snapshot, if it takes scheduled ones.
-    fn take_snapshot_before_upgrade(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
+    /// Has the server take a snapshot, if it takes scheduled ones already. Returns whether it did.
+    fn take_snapshot_before_upgrade(&self) -> impl Future<Output = Result<bool, Self::Error>> + Send;
     /// Queries other machines about the member whose data is on this server.
     fn query_data_ownership(
         &self,
@@ -154,6 +154,7 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
         run.run_memory.others_await_restart = run.others_await_restart();
         run.run_memory.restart_must_precede_joins = observed.adoption_stage.is_some();
         run.run_memory.servers_refusing_connections.clear();
+        run.run_memory.upgrade_snapshot_is_done |= run.session.once_per_run.has_snapshot_before_upgrade();
         run.query_versions_if_minor_changes().await?;
 
         let step = next_step(&observed, &run.run_memory, &run.desired.member);
@@ -343,8 +344,11 @@ impl<B: Backend> MemberReconciler<'_, B> {
         if let (Err(_), Some(guard)) = (&outcome, &self.pending_restart_guard) {
             guard.record_own_restart_failed();
         }
-        self.run_memory.took_snapshot_before_upgrade = true;
-        Ok(outcome?)
+        self.run_memory.upgrade_snapshot_is_done = true;
+        if outcome? {
+            self.session.once_per_run.record_snapshot_before_upgrade();
+        }
+        Ok(())
     }
 
     async fn adopt(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {

@@ -56,7 +56,7 @@ impl member::etcd::Backend for MemberBackend<'_, '_> {
         begin_or_cancel_downgrade(self.context.etcd_client()?, self.context.decoded, begins).await
     }
 
-    async fn take_snapshot_before_upgrade(&self) -> Result<(), MemberApplyError> {
+    async fn take_snapshot_before_upgrade(&self) -> Result<bool, MemberApplyError> {
         self.context.take_snapshot_before_upgrade(self.host).await
     }
 

@@ -38,9 +38,9 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
         self.run_script(|simulation| simulation.begin_or_cancel_downgrade(self.plan.server, target)).await
     }
 
-    async fn take_snapshot_before_upgrade(&self) -> Result<(), CallError> {
+    async fn take_snapshot_before_upgrade(&self) -> Result<bool, CallError> {
         // It changes nothing in the cluster, but takes time, and its server may crash.
-        self.run_script(|_| Ok(())).await
+        self.run_script(|_| Ok(true)).await
     }
 
     async fn query_data_ownership(
