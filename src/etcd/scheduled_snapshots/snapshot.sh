@@ -79,7 +79,7 @@ own_files() { list_files own | cut -d ' ' -f 2; }
 superseded_files() {
   if [ "$restored" != yes ]; then return 0; fi
   list_files other | awk '
-    { of[NR] = "s" $1; file[NR] = $2 }
+    { of[NR] = $1; file[NR] = $2 }
     END {
       for (i = NR; i > 0 && kept < 2; i--) if (!seen[of[i]]++) { stays[i] = 1; kept++ }
       for (i = 1; i <= NR; i++) if (!stays[i]) print file[i]

@@ -370,8 +370,8 @@ fn positions_that_stay(series: &[&str], free_mib: u64, assignments: &str) -> Res
     Ok((0..names.len()).filter(|position| left.contains(&names[*position])).collect())
 }
 
-/// The series of two restores ago reads as the same number as that of the last one.
-const FOUR_SERIES: [&str; 8] = ["", "", "-10000e01", "-10000e01", "-00100000", "-00100000", "-3fa9c2d1", "-3fa9c2d1"];
+/// The last one is the cluster's own.
+const FOUR_SERIES: [&str; 8] = ["", "", "-aaaaaaaa", "-aaaaaaaa", "-0bbbbbbb", "-0bbbbbbb", "-3fa9c2d1", "-3fa9c2d1"];
 
 #[test]
 fn a_restored_cluster_deletes_other_series_first_and_only_for_room() {
