@@ -18,7 +18,7 @@ resource "etcd_server" "this" {
 resource "etcd_k3s_cluster" "main" {
   name    = "main"
   servers = etcd_server.this
-  pool    = "100.64.77.0/24" # for members whose servers' private addresses are not unique
+  pool    = "198.18.77.0/24" # for members whose servers' private addresses are not unique
 }
 
 # etcd knows its members by these addresses. They are the same on every server.

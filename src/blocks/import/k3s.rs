@@ -15,7 +15,6 @@ use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 use crate::config::schema::server::SERVER;
 use crate::config::ssh_settings::PresentedHostKeys;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
-use crate::core::topology::VirtualAddressPool;
 use crate::etcd::yaml;
 use crate::fleet::members::removal_outcome::object_id_for_import;
 use crate::fleet::servers::connections::Connections;
@@ -39,6 +38,8 @@ pub(crate) struct ImportedK3sServer {
     ssh_host_keys: PresentedHostKeys,
     cluster_id: Option<String>,
     recorded_virtual_member_address: Option<Ipv4Addr>,
+    /// Whether the member address is a former private address, which only such a server keeps out of ARP.
+    has_address_outside_pool: bool,
     service_using_address_translation: Option<String>,
     server_token: Option<Secret>,
     agent_token: Option<Secret>,
@@ -104,6 +105,7 @@ pub(crate) async fn read_cluster(
             ssh_host_keys: PresentedHostKeys::from_host_with_machine_revision(&host).await?,
             cluster_id: value("id"),
             recorded_virtual_member_address: value("address").and_then(|address| address.parse().ok()),
+            has_address_outside_pool: value("outside-pool").is_some(),
             service_using_address_translation: value("service"),
             server_token: secret("token"),
             agent_token: secret("agent-token"),
@@ -164,7 +166,7 @@ fn merge_into_cluster_attributes(
             servers.iter().map(|(server, installation)| (server, &installation.ssh_host_keys))
         ),
         datastore,
-        pool: infer_member_address_pool(configured_servers, &addresses),
+        pool: infer_member_address_pool(configured_servers, servers),
         token: token.expose(),
         id,
         service: service.unwrap_or_else(|| "k3s.service".to_owned()),
@@ -222,20 +224,18 @@ fn has_remote_agents(configured_servers: &Value, servers: &BTreeMap<String, Impo
         && find_option(servers, "flannel-backend").as_deref() == Some("wireguard-native")
 }
 
-/// Infers the attribute `pool` from the member addresses that are not the servers' private addresses. No server records
-/// the prefix length, so it is assumed to be 24.
-fn infer_member_address_pool(configured_servers: &Value, addresses: &BTreeMap<String, Ipv4Addr>) -> String {
-    let private_address =
-        |server: &str| configured_servers.entry(server).known(SERVER.private_address()).map(str::to_owned);
-    let default_pool = VirtualAddressPool::parse(DEFAULT_VIRTUAL_ADDRESS_POOL).ok();
-    let virtual_address =
-        addresses.iter().find(|(server, address)| private_address(server) != Some(address.to_string()));
-    match virtual_address {
-        Some((_, address)) if !default_pool.is_some_and(|pool| pool.contains(*address)) => {
-            let [a, b, c, _] = address.octets();
-            format!("{a}.{b}.{c}.0/24")
-        }
-        _ => DEFAULT_VIRTUAL_ADDRESS_POOL.to_owned(),
+/// Infers the attribute `pool` from a member address that was taken from it. No server records the prefix length, so it
+/// is assumed to be 24. A cluster that uses no such address gets the default.
+fn infer_member_address_pool(configured_servers: &Value, servers: &BTreeMap<String, ImportedK3sServer>) -> String {
+    let from_pool = servers.iter().find_map(|(name, server)| {
+        let private_address = configured_servers.entry(name).known(SERVER.private_address());
+        let is_embedded = server.k3s_option("datastore-endpoint").is_none();
+        let address = server.member_address().filter(|_| is_embedded && !server.has_address_outside_pool)?;
+        (private_address != Some(&address.to_string())).then_some(address)
+    });
+    match from_pool.map(|address| address.octets()) {
+        Some([a, b, c, _]) => format!("{a}.{b}.{c}.0/24"),
+        None => DEFAULT_VIRTUAL_ADDRESS_POOL.to_owned(),
     }
 }
 
@@ -268,11 +268,21 @@ mod tests {
         let cluster =
             merge_into_cluster_attributes("main", &servers_sharing_an_address(), &servers("100.64.77.1")).unwrap();
         assert_eq!(cluster.at_path(&["addresses", "b1"]).as_str(), Some("100.64.77.1"));
-        assert_eq!(cluster.get("pool").as_str(), Some(DEFAULT_VIRTUAL_ADDRESS_POOL));
+        assert_eq!(cluster.get("pool").as_str(), Some("100.64.77.0/24"));
         let cluster =
             merge_into_cluster_attributes("main", &servers_sharing_an_address(), &servers("100.65.3.1")).unwrap();
         assert_eq!(cluster.get("pool").as_str(), Some("100.65.3.0/24"));
         assert!(cluster.get("datastore").is_null());
+    }
+
+    #[test]
+    fn a_former_private_address_is_not_taken_for_the_pool() {
+        let moved = ImportedK3sServer { has_address_outside_pool: true, ..imported_server("x", "10.9.0.11") };
+        for (address, pool) in [("100.64.77.1", "100.64.77.0/24"), ("10.0.0.11", DEFAULT_VIRTUAL_ADDRESS_POOL)] {
+            let servers =
+                BTreeMap::from([("a1".to_owned(), moved.clone()), ("b1".to_owned(), imported_server("x", address))]);
+            assert_eq!(infer_member_address_pool(&servers_sharing_an_address(), &servers), pool);
+        }
     }
 
     #[test]

@@ -16,8 +16,9 @@ use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::schema::Attribute;
 use crate::plugin::value::Value;
 
-/// The default of `pool`, the range of the members' virtual addresses.
-pub const DEFAULT_VIRTUAL_ADDRESS_POOL: &str = "100.64.77.0/24";
+/// The `pool` that a new cluster gets, the range of the members' virtual addresses. It is reserved for benchmarks (RFC
+/// 2544), so neither private networks nor Tailscale use it.
+pub const DEFAULT_VIRTUAL_ADDRESS_POOL: &str = "198.18.77.0/24";
 
 attributes! {
     /// The attributes of `etcd_k3s_cluster`, or the `cluster` argument of another block.
@@ -34,8 +35,8 @@ attributes! {
         /// later, but a switch to a different etcd is refused.
         pub datastore: Option<ExternalDatastoreModel>,
         /// The address range for members whose servers' private addresses are not unique. Nothing else in your networks
-        /// may use this range. Default: `100.64.77.0/24`.
-        pool: String [default(DEFAULT_VIRTUAL_ADDRESS_POOL)],
+        /// may use this range. Default for a new cluster: `198.18.77.0/24`. Removing it keeps the last value.
+        pool: String [optional_computed, use_state_for_unknown],
         /// The secret that servers and agents join with. Default: random. To change it later, run `k3s token rotate`
         /// first. Removing it keeps the last value.
         token: String [optional_computed, use_state_for_unknown, sensitive, check(check_token)],

@@ -35,7 +35,7 @@ const DEFAULT_POD_AND_SERVICE_CIDRS: [&str; 2] = ["10.42.0.0/16", "10.43.0.0/16"
 pub struct VirtualAddressPool(Ipv4Net);
 
 impl VirtualAddressPool {
-    /// Parses a range such as `100.64.77.0/24`.
+    /// Parses a range such as `198.18.77.0/24`.
     ///
     /// # Errors
     /// [`TranslationError::InvalidPool`].
@@ -65,7 +65,7 @@ impl VirtualAddressPool {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TranslationError {
     /// The pool is not a valid IPv4 range.
-    #[error("{text:?} is not a valid pool of virtual addresses: {reason}. Write a range such as \"100.64.77.0/24\"")]
+    #[error("{text:?} is not a valid pool of virtual addresses: {reason}. Write a range such as \"198.18.77.0/24\"")]
     InvalidPool { text: String, reason: &'static str },
     /// The pool overlaps a range that k3s gives to pods or services.
     #[error(

@@ -201,16 +201,23 @@ fn a_pool_that_tailscale_drops_is_refused_before_it_is_stored() -> Result<()> {
     };
     drop_from("100.64.0.0/10")?;
     let (terraform, k3s) = (Terraform::new(&lab, "1.15")?, K3sConfiguration::new(&lab, &hosts)?);
-    terraform.write_config_and_init(&k3s.render())?;
+    terraform.write_config_and_init(&k3s.clone().with_cluster("pool", hcl_string("100.64.77.0/24")).render())?;
     let refused = terraform.run_with_codes("apply", &[])?;
     refused.expect_refusal("k3s-pool-blocked", &["b1: 100.64.77.2", "pool = \"198.18.77.0/24\""])?;
     for host in hosts {
         assert_eq!(leftovers(&lab, host)?, "");
     }
-    terraform.converge(&k3s.with_cluster("pool", hcl_string("198.18.77.0/24")).render())?;
+    terraform.converge(&k3s.render())?;
     drop_from("198.18.0.0/15")?;
     let applied = terraform.run_with_codes("apply", &[])?;
-    applied.expect_warning("k3s-address-blocked", &["198.18.77.2"]).map(drop)
+    applied.expect_warning("k3s-address-blocked", &["198.18.77.2"])?;
+
+    terraform.destroy()?;
+    let refused = terraform.run_with_codes("apply", &[])?;
+    refused.expect_refusal("k3s-pool-blocked", &["b1: 198.18.77.2", "pool = \"10.198.77.0/24\""])?;
+    terraform.converge(&k3s.clone().with_cluster("pool", hcl_string("10.198.77.0/24")).render())?;
+    terraform.write_file("main.tf", &k3s.render())?;
+    terraform.assert_empty_plan()
 }
 
 #[test]

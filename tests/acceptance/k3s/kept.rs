@@ -86,6 +86,7 @@ fn a_kept_k3s_cluster_is_taken_over_without_a_restart() -> Result<()> {
         .expect_warning("flannel-on-public-interface", &[line, "flannel-iface: eth0"])?;
     terraform.assert_empty_plan()?;
     ensure!(k3s_processes(&lab, &HOSTS)? == before, "k3s was restarted");
+    assert_eq!(terraform.attributes("etcd_k3s_cluster.main")?["pool"], "100.64.77.0/24");
     run_on(&lab, "a1", "! grep -r flannel-iface /etc/rancher/k3s")?;
     run_on(&lab, "a1", "nft list table ip etcd_k3s_main | grep 'ct original ip daddr 203.0.113.12 snat'")?;
 

@@ -116,7 +116,7 @@ fn check_servers_join_and_leave(name: &str, extent: TestExtent) -> Result<()> {
     terraform.apply()?;
     terraform.assert_empty_plan()?;
     let all = assert_one_cluster(&lab, &["a1", "a2", "b1"])?;
-    ensure!(all["a1"] == "10.0.0.11" && all["b1"] == "100.64.77.1", "{all:?}");
+    ensure!(all["a1"] == "10.0.0.11" && all["b1"] == "198.18.77.1", "{all:?}");
     assert_restarts_did_not_overlap(&lab, &["a1", "a2"])?;
     writer.add_host("b1");
     steps.log_step("a third one of another network joins");

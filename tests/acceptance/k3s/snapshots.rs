@@ -62,7 +62,7 @@ fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
     let mut anew = PageSection::of_page(GUIDE_PATH, "Restore on new machines")?;
     ensure!(anew.next_block("terraform")?.contains("token = var.k3s_token"));
     // With another pool, a1 and b1 get other addresses than their Nodes have.
-    let three = three.with_cluster("pool", hcl_string("198.18.77.0/24"));
+    let three = three.with_cluster("pool", hcl_string("10.198.77.0/24"));
     terraform.write_file("main.tf", &three.with_cluster("token", token.trim()).render())?;
     terraform.run_shell(&anew.next_block("shell")?.replace("apply", "apply -auto-approve"))?.ok()?;
     // The last server by name: the others have the CAs of the empty cluster, and would be asked first.

@@ -39,8 +39,8 @@ fn servers_with_the_same_address_stay_one_cluster_through_reboots_and_changes() 
     let all = assert_one_cluster(&lab, &HOSTS)?;
     ensure!(
         all == BTreeMap::from([
-            ("a1".to_owned(), "100.64.77.1".to_owned()),
-            ("b1".to_owned(), "100.64.77.2".to_owned()),
+            ("a1".to_owned(), "198.18.77.1".to_owned()),
+            ("b1".to_owned(), "198.18.77.2".to_owned()),
             ("c1".to_owned(), "192.168.7.31".to_owned())
         ]),
         "{all:?}"

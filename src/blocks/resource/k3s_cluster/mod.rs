@@ -147,7 +147,12 @@ impl Resource for K3sClusterResource {
         if let Some(topology) = k3s::topology(&cluster_without_mocked_ports(config), &Path::root(), &mut diagnostics)
             && k3s::has_embedded_etcd(config) == Some(true)
         {
-            k3s::build_virtual_address_translation(config, &topology, &Value::Null, &Path::root(), &mut diagnostics);
+            // Only the plan knows the pool of an existing cluster. No server has an address in this one.
+            let mut config = config.clone();
+            if config.get(K3S_CLUSTER.pool()).is_null() {
+                config.set(K3S_CLUSTER.pool(), "0.0.0.0/24");
+            }
+            k3s::build_virtual_address_translation(&config, &topology, &Value::Null, &Path::root(), &mut diagnostics);
         }
         if !config.get(K3S_CLUSTER.token()).is_null() && !config.get(K3S_CLUSTER.token_wo()).is_null() {
             let detail = "Set only one of `token` and `token_wo`.";
@@ -157,7 +162,10 @@ impl Resource for K3sClusterResource {
         diagnostics
     }
 
-    async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
+    async fn plan(&self, _context: &Context, mut request: PlanRequest) -> PlanResponse {
+        if request.config.get(K3S_CLUSTER.pool()).is_null() && request.prior.get(K3S_CLUSTER.pool()).is_null() {
+            request.planned.set(K3S_CLUSTER.pool(), k3s::DEFAULT_VIRTUAL_ADDRESS_POOL);
+        }
         let mut refusals = self.connections.check_ssh_settings_of_cluster(&request.config);
         if request.prior.is_null() {
             refusals.extend(lost_token::check_create(&self.connections, &request.config));

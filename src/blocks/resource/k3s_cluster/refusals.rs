@@ -6,8 +6,9 @@ use std::net::Ipv4Addr;
 
 use crate::blocks::ownership::rebootstrap_protection::UNTAINT_ADVICE;
 use crate::config::field::Field;
-use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::config::schema::k3s::{DEFAULT_VIRTUAL_ADDRESS_POOL, K3S_CLUSTER};
 use crate::core::membership::k3s::tokens::TokenMismatch;
+use crate::core::topology::VirtualAddressPool;
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -87,10 +88,13 @@ impl From<K3sClusterRefusal<'_>> for Diagnostic {
             }
             K3sClusterRefusal::MemberAddressesFirewalled { blocked_addresses_by_server } => {
                 let lines = blocked_addresses_by_server.iter().map(|(name, address)| format!("\n  {name}: {address}"));
+                let has_default_pool = VirtualAddressPool::parse(DEFAULT_VIRTUAL_ADDRESS_POOL)
+                    .is_ok_and(|pool| blocked_addresses_by_server.values().any(|address| pool.contains(*address)));
+                let other_pool = if has_default_pool { "10.198.77.0/24" } else { DEFAULT_VIRTUAL_ADDRESS_POOL };
                 let detail = format!(
                     "These servers can't connect to the member addresses that they would get on their loopback interface:{}\n\nA firewall on the server \
                      drops these packets. Tailscale does that for all of 100.64.0.0/10. No address was changed. Set another range that nothing in your \
-                     networks uses, and apply again:\n\n  pool = \"198.18.77.0/24\"",
+                     networks uses, and apply again:\n\n  pool = \"{other_pool}\"",
                     lines.collect::<String>()
                 );
                 Diagnostic::error("Servers can't reach the addresses of the pool", detail).at(K3S_CLUSTER.pool())
