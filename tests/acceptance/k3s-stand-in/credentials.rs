@@ -60,17 +60,21 @@ fn new_encryption_config() -> Result<String> {
 }
 
 /// Takes the encryption configuration from the datastore. If that has none and `secrets-encryption` is on, generates a
-/// key, whatever the other servers have.
+/// key, whatever the other servers have. Then stores a Secret with the prefix that the API server gives encrypted ones.
 pub(crate) fn reconcile_encryption(options: &Options) -> Result<()> {
+    let is_on = options.last_value("secrets-encryption") == Some("true");
     match read_from_datastore(ENCRYPTION_CONFIG_FILE)? {
-        Some(stored) => write_to_disk(ENCRYPTION_CONFIG_FILE, &stored),
-        None if options.last_value("secrets-encryption") == Some("true")
-            && read_from_disk(ENCRYPTION_CONFIG_FILE).is_none() =>
-        {
-            write_to_disk(ENCRYPTION_CONFIG_FILE, &new_encryption_config()?)
+        Some(stored) => write_to_disk(ENCRYPTION_CONFIG_FILE, &stored)?,
+        None if is_on && read_from_disk(ENCRYPTION_CONFIG_FILE).is_none() => {
+            write_to_disk(ENCRYPTION_CONFIG_FILE, &new_encryption_config()?)?
         }
-        None => Ok(()),
+        None => {}
     }
+    if is_on && read_from_disk(ENCRYPTION_CONFIG_FILE).is_some_and(|config| config.contains("\"secret\"")) {
+        // k3s is ready even if this write finds no quorum.
+        etcd::local_etcdctl(&["put", "/registry/secrets/kube-system/k3s-serving", "k8s:enc:aescbc:v1:aescbckey:"]).ok();
+    }
+    Ok(())
 }
 
 /// Simulates `k3s secrets-encrypt enable` and `rotate-keys`. Both change the file on one server only.

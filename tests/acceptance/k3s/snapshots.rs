@@ -78,3 +78,56 @@ fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
     anew.assert_all_blocks_used()?;
     assert_snapshot_was_restored(&lab, &terraform)
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_guide_restores_no_data_that_disagrees_with_the_encryption() -> Result<()> {
+    let lab = k3s_lab("k3s-disagrees", &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let k3s = K3sConfiguration::new(&lab, &["a1"])?
+        .with_server("on_destroy", hcl_string("keep_data"))
+        .with_cluster("token", hcl_string("the-token-of-the-snapshot"));
+    let start_empty = |encrypts: bool| {
+        terraform.run(&["destroy", "-auto-approve", "-target=etcd_k3s_cluster.main"])?.ok()?;
+        terraform.checker.forget_history();
+        let config = format!("{{ disable-agent = true, secrets-encryption = {encrypts} }}");
+        terraform.converge(&k3s.clone().with_server("config", config).render())
+    };
+    let mut anew = PageSection::of_page(GUIDE_PATH, "Restore on new machines")?;
+    anew.next_block("terraform")?;
+    let restore = anew.last_block("shell")?;
+    let mut aside = PageSection::of_page(GUIDE_PATH, "Recover data that was moved aside")?;
+    for language in ["shell", "shell", "terraform"] {
+        aside.next_block(language)?;
+    }
+    let (empty_away, move_back) = (aside.next_block("shell")?, aside.next_block("shell")?);
+
+    terraform.write_config_and_init(&k3s.render())?;
+    start_empty(false)?;
+    k3s_etcdctl(&lab, "a1", "put state wanted")?;
+    let save = format!("{K3S_BINARY} etcd-snapshot save; mv /var/lib/rancher/k3s/server/db/snapshots/* /root/snapshot");
+    run_on(&lab, "a1", &save)?;
+    start_empty(true)?;
+    let old = run_on(&lab, "a1", "ls -d /var/lib/rancher/k3s.removed-*")?;
+    let move_back = move_back.replace("/var/lib/rancher/k3s.removed-20260101T000000Z", &old);
+    let assert_stops = |block: &str, needed: bool| {
+        let list = "find /var/lib/rancher /etc/rancher | sort";
+        let before = run_on(&lab, "a1", list)?;
+        let output = lab.exec("a1", block)?;
+        ensure!(!output.success() && output.stderr.contains(&format!("\"{needed}\"")), "{}", output.stderr);
+        ensure!(run_on(&lab, "a1", list)? == before);
+        Ok(())
+    };
+    run_on(&lab, "a1", &format!("{save}.encrypted; systemctl stop k3s"))?;
+    assert_stops(&restore, false)?;
+    run_block_on_hosts(&lab, &["a1"], &empty_away)?;
+    assert_stops(&move_back, false)?;
+
+    start_empty(false)?;
+    run_block_on_hosts(&lab, &["a1"], &empty_away)?;
+    assert_stops(&restore.replace("/root/snapshot", "/root/snapshot.encrypted"), true)?;
+    run_block_on_hosts(&lab, &["a1"], &move_back)?;
+    run_on(&lab, "a1", "systemctl start k3s")?;
+    assert_eq!(k3s_etcdctl(&lab, "a1", "get state --print-value-only")?.trim(), "wanted");
+    Ok(())
+}
