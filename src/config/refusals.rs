@@ -136,7 +136,10 @@ pub(crate) enum SharedRefusal<'a> {
 
 /// Whether a plan's refusal with this code holds for a destroy too.
 pub(crate) fn refusal_applies_to_destroy(code: &str) -> bool {
+    let no_errors = BTreeMap::new();
     let refusals = [
+        SharedRefusal::ClusterUnreachable { cluster: "", connect_errors_by_server: &no_errors },
+        SharedRefusal::DestroyWouldLeaveQuorumRunning { cluster: "", unreachable_servers: Vec::new() },
         SharedRefusal::ClusterDeletionProtected { resource_type: "", cluster_name: "" },
         SharedRefusal::NoSshAccessToServer { server: "", error: "" },
         SharedRefusal::SshForwardingDisabled { server: "" },
@@ -276,7 +279,7 @@ impl From<SharedRefusal<'_>> for Diagnostic {
             SharedRefusal::DestroyWouldLeaveQuorumRunning { cluster, unreachable_servers } => {
                 let detail = format!(
                     "The cluster has a quorum, and these servers were not reached: {}. Their members would keep accepting writes after the destroy. \
-                     This member was not changed. Restore SSH access to those servers, and run the command again. To leave them running instead, set \
+                     This step changed nothing. Restore SSH access to those servers, and run the command again. To leave them running instead, set \
                      ETCD_ALLOW_UNREACHABLE=true.",
                     unreachable_servers.join(", ")
                 );

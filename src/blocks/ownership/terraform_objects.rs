@@ -1,6 +1,8 @@
 //! The IDs of Terraform's objects. A create generates one, and private state keeps it. This process knows those that it
 //! has created or planned. The decisions are in [`crate::core::membership::terraform::object_id`].
 
+use futures::future::BoxFuture;
+
 use super::missing_moved_block;
 use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -9,10 +11,12 @@ use crate::config::schema::member::MEMBER;
 use crate::core::membership::leaving::PlannedClusterOutcome;
 use crate::core::membership::terraform::missing_moved_block::MemberObjectPlan;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
+use crate::fleet::members::member_removal::unreached_quorum;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::planned_routes;
+use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
@@ -33,6 +37,8 @@ pub struct MemberResourceType {
     pub make_key_in_process: fn(&str, &str) -> String,
     /// Returns whether the refresh of this state found that another Terraform object owns the member.
     pub has_other_owner: fn(&Value) -> bool,
+    /// Returns the refusal that a destroy would get for unreachable servers, from the state of any member.
+    pub check_servers_for_destroy: for<'a> fn(&'a Connections, &'a Value) -> BoxFuture<'a, Option<Diagnostic>>,
 }
 
 impl MemberResourceType {
@@ -92,7 +98,22 @@ impl MemberResourceType {
             .with_flag_set_to(connections.allows_unreachable(), PrivateFlag::DeletePlanAllowedUnreachable);
         private.planned_routes =
             self.cluster_token(prior).map(|token| planned_routes::recorded(connections, token)).unwrap_or_default();
-        (private.with_cluster_plan_flags(plan), diagnostics)
+        let private = private.with_cluster_plan_flags(plan);
+        if self.must_check_servers_for_destroy(connections, prior, &private) {
+            diagnostics.extend((self.check_servers_for_destroy)(connections, prior).await);
+        }
+        (private, diagnostics)
+    }
+
+    /// Whether the plan of this delete has to check that the destroy can reach enough servers. `private` is what that
+    /// plan returns.
+    fn must_check_servers_for_destroy(&self, connections: &Connections, prior: &Value, private: &PrivateState) -> bool {
+        let Some(token) = self.cluster_token(prior) else { return false };
+        let (outcome, _) = private.clone().take_cluster_plan_flags();
+        let servers = prior.known(MEMBER.cluster().servers()).into_iter().flatten();
+        (outcome == PlannedClusterOutcome::MayBeDestroyed || terraform_command::is_destroy())
+            && !self.is_superseded(connections, prior, &private.encode())
+            && unreached_quorum::is_check_due(connections, token, servers.map(|(name, _)| name))
     }
 
     fn check_moved_block(&self, connections: &Connections, member: &Value, plan: MemberObjectPlan) -> Diagnostics {

@@ -1,6 +1,8 @@
 //! Performs the steps of a member's removal that are the same for etcd and k3s.
 //! [`crate::core::reconcile::member_removal`] decides which, and when.
 
+pub(crate) mod unreached_quorum;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -22,11 +24,9 @@ use super::removal_outcome::{
 use super::survey::{CONNECT_TIMEOUT, QUERY_TIMEOUT, Survey, survey_cluster_for_member};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
-use crate::config::refusals::SharedRefusal;
 use crate::core::membership::data::consistency::DataDivergence;
 use crate::core::membership::leaving::{DeleteReason, LeaveDecision, LeavingRefusal, PlannedClusterOutcome};
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::quorum;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::reconcile::backend_traits::{
     ClusterServerScripts, EtcdAdmin, RaftLog, RemoveMember, ServersWithoutNeededMember,
@@ -41,7 +41,6 @@ use crate::etcd::lock::Lock;
 use crate::fleet::members::data_comparison;
 use crate::fleet::members::ownership_claim::OwnershipClaimInEtcd;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
-use crate::fleet::servers::unreachable;
 use crate::host::{Host, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
@@ -155,7 +154,13 @@ impl DeleteRequest {
         if (self.reason, self.planned_cluster_outcome)
             == (DeleteReason::PermanentRemoval, PlannedClusterOutcome::MayBeDestroyed)
             && !allows_unreachable
-            && let Some(refusal) = backend.refuse_if_unreachable_servers_are_quorum().await
+            && let Some(refusal) = unreached_quorum::refuse(
+                backend.member.connections,
+                cluster,
+                cluster_name,
+                distribution_steps.etcd_client(None),
+            )
+            .await
         {
             return refusal.into();
         }
@@ -404,34 +409,6 @@ impl<'a, S: DistributionRemovalSteps> RemovalBackend<'a, S> {
         let etcd_client = self.distribution_steps.etcd_client(self.host()).await.map(Arc::new);
         cache().clone_from(&etcd_client);
         etcd_client
-    }
-
-    /// Refuses a destroy if the cluster has a quorum, and the unreachable servers could form one. Dead servers don't
-    /// block a destroy, but these are evidently alive.
-    async fn refuse_if_unreachable_servers_are_quorum(&self) -> Option<Diagnostic> {
-        let leaving_member = &self.member;
-        let unreachable = unreachable::connection_errors_by_server(
-            leaving_member.connections,
-            &leaving_member.cluster.servers,
-            QUERY_TIMEOUT,
-        )
-        .await;
-        let mut unreachable_servers: Vec<&str> = unreachable.into_keys().collect();
-        if unreachable_servers.len() < 2 {
-            return None;
-        }
-        let etcd_client = self.etcd_client().await?;
-        let servers: Vec<String> = leaving_member.cluster.servers.keys().cloned().collect();
-        let responses = etcd_client.query_statuses(&servers, QUERY_TIMEOUT).await;
-        let (_, api, _) = responses.iter().find(|(.., status)| status.has_leader())?;
-        api.confirm_quorum(QUERY_TIMEOUT).await.ok()?;
-        let mut voters = api.members(QUERY_TIMEOUT).await.ok()?;
-        voters.retain(|member| !member.is_learner);
-        let cluster = leaving_member.configured_cluster_name;
-        let names = etcd_client.servers_by_member_id(&voters);
-        unreachable_servers.retain(|server| names.values().any(|name| name == server));
-        (unreachable_servers.len() >= quorum(voters.len()))
-            .then(|| SharedRefusal::DestroyWouldLeaveQuorumRunning { cluster, unreachable_servers }.into())
     }
 
     fn ownership_claim_in_etcd(&self) -> OwnershipClaimInEtcd<'_> {

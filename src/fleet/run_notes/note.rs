@@ -65,6 +65,8 @@ pub(crate) enum RunNoteSubject {
     /// A Terraform object, by its ID.
     Object(String),
     NewServer(String),
+    /// A server that a refresh could not connect to, by its name.
+    UnreachedServer(String),
     Refresh,
 }
 

@@ -14,6 +14,7 @@ use crate::config::refusals::SharedRefusal;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::config::warnings::SharedWarning;
+use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::host::{ConnectError, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value};
@@ -56,6 +57,7 @@ impl<'a> UnobservedServer<'a> {
     /// warning once for each server and run, or once if the provider's configuration is not known yet. An invalid SSH
     /// configuration of the provider is an error, once for each run.
     pub fn report_connection_error(self, error: &ConnectionError) -> Diagnostics {
+        run_notes::append_note(&RunNoteSubject::UnreachedServer(self.name.to_owned()), RunNoteEvent::Done);
         if self.server.is_some_and(|server| !self.connections.is_first_report_of_unreachable(server)) {
             return Diagnostics::new();
         }
@@ -77,6 +79,12 @@ impl<'a> UnobservedServer<'a> {
         };
         Diagnostic::from(SharedWarning::ServerUnreachable { server, consequence, error }).into()
     }
+}
+
+/// Whether a refresh of this run, in any process, could not connect to a server of this name.
+pub fn was_unreached_in_refresh(server: &str) -> bool {
+    let subject = RunNoteSubject::UnreachedServer(server.to_owned());
+    run_notes::current_run_id().and_then(|run| run_notes::last_event_in_run(&run, &subject)).is_some()
 }
 
 /// A short text for a changed host key, since [`access_denied_errors`] prints the whole error with its commands.

@@ -46,6 +46,7 @@ use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::timeouts;
 use crate::core::reconcile::cleanup::clean_up_all_servers;
+use crate::fleet::members::member_removal::unreached_quorum;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::unreachable;
 use crate::plugin::block::{
@@ -66,6 +67,16 @@ pub struct ClusterResource {
 impl ClusterResource {
     pub fn new(connections: Arc<Connections>) -> Self {
         Self { connections }
+    }
+
+    /// The members check this too, unless Terraform plans them before they can know that the cluster goes.
+    async fn check_servers_for_destroy(&self, state: &Value) -> Option<Diagnostic> {
+        let cluster: ClusterModel = from_value(&state.unknown_as_null()).ok()?;
+        if !unreached_quorum::is_check_due(&self.connections, cluster.token(), cluster.servers.keys()) {
+            return None;
+        }
+        let topology = model::topology(state, &Path::root(), &mut Diagnostics::new())?;
+        unreached_quorum::refuse_plan_of_etcd(&self.connections, cluster, &topology).await
     }
 }
 
@@ -124,14 +135,13 @@ impl Resource for ClusterResource {
         cluster_destroy_notes::record_planned_destroy(prior);
         let private =
             ClusterPrivateState::reencode_with_allow_unreachable(&private, self.connections.allows_unreachable());
-        (
-            private,
-            rebootstrap_protection::record_and_check_planned_delete(
-                &self.connections,
-                rebootstrap_protection::ETCD_RESOURCE_TYPES,
-                prior,
-            ),
-        )
+        let mut diagnostics = rebootstrap_protection::record_and_check_planned_delete(
+            &self.connections,
+            rebootstrap_protection::ETCD_RESOURCE_TYPES,
+            prior,
+        );
+        diagnostics.extend(Box::pin(self.check_servers_for_destroy(prior)).await);
+        (private, diagnostics)
     }
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {

@@ -8,13 +8,32 @@ use crate::config::distribution_wording::Distribution;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::leaving::{DeleteReason, PlannedClusterOutcome};
-use crate::fleet::members::member_removal::DeleteRequest;
+use crate::fleet::members::member_removal::{DeleteRequest, unreached_quorum};
 use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::removal_outcome::with_delete_timeout;
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::planned_routes;
 use crate::fleet::servers::unreachable;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
-use crate::plugin::diagnostics::Diagnostics;
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::value::Value;
+
+/// Refuses the plan of a destroy whose deletes would be refused for unreachable servers.
+pub(super) async fn check_servers_for_destroy(connections: &Connections, state: &Value) -> Option<Diagnostic> {
+    let decoded = decode_server(state, &mut Diagnostics::new())?;
+    unreached_quorum::refuse_plan_of_member(&removal_steps(connections, &decoded)).await
+}
+
+fn removal_steps<'a>(connections: &'a Connections, decoded: &'a DecodedK3sServer) -> K3sServerRemoval<'a> {
+    K3sServerRemoval {
+        connections,
+        server: &decoded.server,
+        topology: &decoded.topology,
+        member_address_translation: decoded.address_translation.as_ref(),
+        embedded_etcd_as_cluster_model: &decoded.embedded_etcd_as_cluster_model,
+        plan_keeps_cluster: false,
+    }
+}
 
 impl K3sServerResource {
     pub(super) async fn delete_server(&self, request: ApplyRequest, timeout: Duration) -> ApplyResponse {
@@ -74,13 +93,9 @@ impl K3sServerResource {
     /// Runs the removal loop for the server, within the delete's timeout.
     async fn remove(&self, decoded: &DecodedK3sServer, delete: DeleteRequest) -> Diagnostics {
         let backend = K3sServerRemoval {
-            connections: &self.connections,
-            server: &decoded.server,
-            topology: &decoded.topology,
-            member_address_translation: decoded.address_translation.as_ref(),
-            embedded_etcd_as_cluster_model: &decoded.embedded_etcd_as_cluster_model,
             plan_keeps_cluster: delete.reason == DeleteReason::Replacement
                 || delete.planned_cluster_outcome == PlannedClusterOutcome::Stays,
+            ..removal_steps(&self.connections, decoded)
         };
         let timeout = delete.timeout;
         let render_outcome = |outcome| diagnostics::removal_diagnostic(&decoded.server, outcome);

@@ -14,6 +14,9 @@ use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer
 pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
     type_name: "etcd_k3s_server",
     cluster_token_or_id_attribute: K3S_CLUSTER.id(),
+    check_servers_for_destroy: |connections, state| {
+        Box::pin(super::delete::check_servers_for_destroy(connections, state))
+    },
     make_key_in_process: k3s_server_key_in_process,
     has_other_owner: |state| ServiceState::OwnedByOtherTerraformObject.is_service_attribute_of(state),
 };

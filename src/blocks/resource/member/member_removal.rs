@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::warnings::Warning;
-use super::{DecodedMember, MemberResource, issued_certificates};
+use super::{DecodedMember, MemberResource, decode_member, issued_certificates};
 use crate::backend::etcd::member::removal::MemberRemoval;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -12,15 +12,22 @@ use crate::config::model::serials::hcl_to_revoke;
 use crate::config::warnings;
 use crate::core::membership::leaving::{DeleteReason, PlannedClusterOutcome};
 use crate::etcd::manual_cleanup;
-use crate::fleet::members::member_removal::{DeleteRequest, disconnect_from_vacated_servers};
+use crate::fleet::members::member_removal::{DeleteRequest, disconnect_from_vacated_servers, unreached_quorum};
 use crate::fleet::members::observe_service::exclude_servers_of_other_clusters;
 use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
+use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::mounts;
 use crate::fleet::servers::warnings::ServerFaultWarning;
 use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
+
+/// Refuses the plan of a destroy whose deletes would be refused for unreachable servers.
+pub(super) async fn check_servers_for_destroy(connections: &Connections, state: &Value) -> Option<Diagnostic> {
+    let DecodedMember { member, topology, .. } = decode_member(state).ok()?;
+    unreached_quorum::refuse_plan_of_etcd(connections, member.cluster, &topology).await
+}
 
 impl MemberResource {
     pub(super) async fn leave_cluster(

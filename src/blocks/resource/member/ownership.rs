@@ -17,6 +17,9 @@ use crate::plugin::value::Value;
 pub(super) const RESOURCE_TYPE: MemberResourceType = MemberResourceType {
     type_name: "etcd_member",
     cluster_token_or_id_attribute: CLUSTER.token(),
+    check_servers_for_destroy: |connections, state| {
+        Box::pin(super::member_removal::check_servers_for_destroy(connections, state))
+    },
     make_key_in_process: member_key_in_process,
     has_other_owner: drift::has_other_terraform_owner,
 };
