@@ -77,7 +77,7 @@ impl TargetCluster<'_> {
     async fn exclude_other_clusters(&mut self) -> Result<(), AccessError> {
         let other_servers = exclude_servers_of_other_clusters(self.connections, &mut self.model).await;
         match other_servers.no_member_of_this_cluster_is_left {
-            true => Err(AccessError::ServersOfOtherCluster(other_servers.servers)),
+            true => Err(AccessError::ServersOfOtherCluster),
             false => Ok(()),
         }
     }

@@ -33,7 +33,7 @@ use crate::plugin::value::{Value, from_value};
 use crate::plugin::verbatim_user_data::UnsafeTextError;
 use ownership_claims::{KeyOrAuthEntity, OwnerRecord};
 pub use planning::{plan_destroy, plan_id_and_replacement, state_from_plan};
-pub use terraform_responses::{data_source_error, delete_response, error_diagnostic, refresh_response};
+pub use terraform_responses::{data_source_error, delete_or_forget, error_diagnostic, refresh_response};
 
 /// How long a refresh waits for a response from the cluster.
 pub const REFRESH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -58,9 +58,9 @@ pub enum AccessError {
         "the certificate of etcd's user root on the servers has expired. `terraform apply` renews it, without a restart"
     )]
     RootCertificateExpired,
-    /// These servers have the token of a different cluster, and no other server has a member.
+    /// Some servers have the token of a different cluster, and no other server has a member.
     #[error("the servers belong to a different cluster of the same name")]
-    ServersOfOtherCluster(Vec<String>),
+    ServersOfOtherCluster,
     #[error(transparent)]
     RefusedByProvider(#[from] AccessRefusal),
     #[error(transparent)]
@@ -96,7 +96,7 @@ impl AccessError {
         match self {
             Self::RefusedByProvider(refusal) => Some(refusal.into()),
             Self::NoQuorum(_) => Some(RefusalCode::AccessResourceNeedsQuorum.into()),
-            Self::ServersOfOtherCluster(_) => Some(RefusalCode::AccessResourceReachedOtherCluster.into()),
+            Self::ServersOfOtherCluster => Some(RefusalCode::AccessResourceReachedOtherCluster.into()),
             Self::RootCertificateExpired => Some(RefusalCode::AccessResourceRootCertExpired.into()),
             _ => None,
         }

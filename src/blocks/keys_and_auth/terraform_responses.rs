@@ -1,13 +1,12 @@
 //! Builds the responses to Terraform for a refresh, a change or a delete of a user, a role, a key or access control.
 
-use super::ownership_claims::record_object_event_in_run_notes;
+use super::ownership_claims::{KeyOrAuthEntity, record_object_event_in_run_notes};
 use super::warnings::AccessWarning;
 use super::{AccessError, CONNECT_TIMEOUT, manual_commands};
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::{AUTH, entity_name};
-use crate::config::warnings;
 use crate::core::membership::leaving::PlannedClusterOutcome;
 use crate::fleet::run_notes::RunNoteEvent;
 use crate::fleet::servers::connections::Connections;
@@ -101,28 +100,33 @@ const RESTORE_QUORUM_ADVICE: &str = " etcd itself stores keys, users and roles, 
 const DEPENDS_ON_ADVICE: &str =
     " If this apply creates the members, check that the block has `depends_on = [etcd_member.<name>]`.";
 
-/// Builds the response to a delete. A delete that did not happen fails, unless the run destroys the cluster too.
-pub async fn delete_response(
+/// Runs `delete`, and builds the response. In a run that destroys the cluster it only forgets the resource, so that the
+/// data that is kept is whole, and a cluster whose destroy fails keeps its keys and its access control.
+pub async fn delete_or_forget(
     connections: &Connections,
     kind: &str,
     description: &str,
-    request: ApplyRequest,
-    outcome: Result<(), AccessError>,
+    request: &ApplyRequest,
+    delete: impl Future<Output = Result<(), AccessError>>,
 ) -> ApplyResponse {
     let private = PrivateState::decode(&request.private);
     let allows_unreachable =
         private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable) || connections.allows_unreachable();
-    let mut diagnostics = Diagnostics::new();
-    if let Err(error) = outcome {
-        let cluster = request.prior.get(AUTH.cluster());
-        let refusal = unreachable::refuse_delete_if_unreachable(connections, cluster, allows_unreachable).await;
-        let plan = cluster_destroy_notes::planned_cluster_outcome(cluster, &private);
-        let diagnostic = refusal.unwrap_or_else(|| {
-            failed_delete_diagnostic(kind, description, &request.prior, plan, allows_unreachable, &error)
-        });
-        diagnostics.push(diagnostic.at(AUTH.cluster()));
-    }
-    ApplyResponse::for_delete(request.prior, private_state_after_failed_delete(private).encode(), diagnostics)
+    let cluster = request.prior.get(AUTH.cluster());
+    let refuse_if_unreachable = || unreachable::refuse_delete_if_unreachable(connections, cluster, allows_unreachable);
+    let plan = cluster_destroy_notes::planned_cluster_outcome(cluster, &request.private);
+    let diagnostic = if plan == PlannedClusterOutcome::MayBeDestroyed {
+        KeyOrAuthEntity::from_block(kind, &request.prior).mark_applied_in_run_notes();
+        // The members' deletes would be refused, so the state has to stay whole.
+        refuse_if_unreachable().await
+    } else if let Err(error) = delete.await {
+        let failure = || failed_delete_diagnostic(kind, description, &request.prior, plan, allows_unreachable, &error);
+        Some(refuse_if_unreachable().await.unwrap_or_else(failure))
+    } else {
+        None
+    };
+    let diagnostics = diagnostic.into_iter().map(|diagnostic| diagnostic.at(AUTH.cluster())).collect();
+    ApplyResponse::for_delete(request.prior.clone(), private_state_after_failed_delete(private).encode(), diagnostics)
 }
 
 /// Returns the part of a private state that is kept after a failed delete: the object's ID, and the flags about a key's
@@ -147,18 +151,12 @@ fn failed_delete_diagnostic(
     let removal_command =
         manual_commands::removal_command(cluster, kind, entity_name(prior).as_str().unwrap_or_default());
     let mut diagnostic = error_diagnostic(&format!("{resource_description} could not be removed"), error);
-    let repair_advice = match (error, plan) {
-        (AccessError::ServersOfOtherCluster(servers), PlannedClusterOutcome::MayBeDestroyed) => {
-            return warnings::SharedWarning::DeleteSkippedOtherClustersServers { resource_description, servers }.into();
-        }
-        (AccessError::ServersOfOtherCluster(_), _) => {
+    let repair_advice = match error {
+        AccessError::ServersOfOtherCluster => {
             "Its state has the cluster's token from before a recovery or a restore. Put the block back with the current `cluster`, and apply. Then \
              remove the block, and apply again."
         }
         _ if !error.is_cluster_outage() => return diagnostic,
-        (_, PlannedClusterOutcome::MayBeDestroyed) => {
-            return AccessWarning::NotDeletedFromDestroyedCluster { resource_description, why }.into();
-        }
         _ => "Bring a majority of the members back, and run the command again.",
     };
     let destroy_advice = match plan {

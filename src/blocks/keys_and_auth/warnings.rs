@@ -17,11 +17,6 @@ pub(crate) enum AccessWarning<'a> {
         cluster: &'a str,
         why: String,
     },
-    #[strum(serialize = "not-deleted")]
-    NotDeletedFromDestroyedCluster {
-        resource_description: &'a str,
-        why: String,
-    },
     #[strum(serialize = "may-remain")]
     MayRemainInEtcd {
         resource_description: &'a str,
@@ -130,11 +125,6 @@ impl From<AccessWarning<'_>> for Diagnostic {
                      known values, so this plan shows no drift for them. Bring the members back, and run `terraform plan` again."
                 ),
             ),
-            AccessWarning::NotDeletedFromDestroyedCluster { resource_description, why } => (
-                format!("{resource_description} was left in the cluster's data"),
-                format!("{why} This run destroys the cluster too, so Terraform forgets the resource. Member data that is moved aside still contains it. \
-                    No action is needed."),
-            ),
             AccessWarning::MayRemainInEtcd { resource_description, why, removal_command } => (
                 format!("{resource_description} may remain in etcd"),
                 format!(
@@ -168,7 +158,7 @@ impl From<AccessWarning<'_>> for Diagnostic {
                 format!("The key {key:?} was taken from another etcd_key"),
                 "The provider's ownership record in etcd named a different resource. The key now belongs to this resource, and destroying this \
                  resource deletes the key. If a different configuration manages the key too, run `terraform state rm` for one of the two resources, \
-                 and remove its block. If an apply was interrupted, or the state was lost or restored, there is nothing to do."
+                 and remove its block. If an apply or a destroy was interrupted, or the state was lost or restored, there is nothing to do."
                     .to_owned(),
             ),
             AccessWarning::KeyValueDiffers { key } => (
@@ -244,7 +234,8 @@ impl From<AccessWarning<'_>> for Diagnostic {
             AccessWarning::UserTaken { user } => (
                 format!("The user {user:?} was taken from another etcd_user"),
                 "The user was not changed, but destroying this resource now deletes it. If a different configuration manages the user too, run \
-                 `terraform state rm` for one of the two resources, and remove its block."
+                 `terraform state rm` for one of the two resources, and remove its block. After an interrupted destroy or a lost state, there \
+                 is nothing to do."
                     .to_owned(),
             ),
             AccessWarning::RoleRenamed { old, new } => (
@@ -266,7 +257,7 @@ impl From<AccessWarning<'_>> for Diagnostic {
             AccessWarning::PrefixTaken { prefix } => (
                 format!("The prefix {prefix:?} was taken from another etcd_key_prefix"),
                 "Destroying this resource now deletes the keys. If a different configuration manages the prefix too, run `terraform state rm` for \
-                 one of the two resources, and remove its block. After an interrupted apply or a lost state, there is nothing to do."
+                 one of the two resources, and remove its block. After an interrupted apply or destroy, or a lost state, there is nothing to do."
                     .to_owned(),
             ),
             AccessWarning::PrefixDiffers { prefix, keys } => (

@@ -1,13 +1,17 @@
 //! Tells the deletes of a cluster's keys, users and roles whether the run destroys the cluster too. Terraform plans
 //! those deletes first, and perhaps in another process. So the cluster's plan leaves a note, and the delete reads the
-//! notes of the whole plan.
+//! notes of the whole plan. A saved plan may be applied without them, so that of a whole destroy says it itself.
 
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::leaving::PlannedClusterOutcome;
 use crate::fleet::run_notes::{RunNoteEvent, RunNoteSubject, append_note, current_run_id, last_event_in_run};
 use crate::fleet::servers::connections::Connections;
+use crate::fleet::terraform_command;
 use crate::plugin::value::Value;
+
+/// A field that only the plan of a delete adds to the JSON of [`PrivateState`]. That type drops it, so no state keeps it.
+const WHOLE_DESTROY_FIELD: &str = "whole_destroy";
 
 fn note_subject_for_cluster_token(cluster: &Value) -> RunNoteSubject {
     RunNoteSubject::ClusterWithToken(cluster.known(CLUSTER.token()).unwrap_or_default().to_owned())
@@ -19,6 +23,28 @@ fn note_subject_for_cluster_name(cluster: &Value) -> RunNoteSubject {
 
 fn note_subject_for_successor_cluster(cluster: &Value) -> RunNoteSubject {
     RunNoteSubject::SuccessorOfCluster(cluster.known(CLUSTER.name()).unwrap_or_default().to_owned())
+}
+
+/// Records in the run's notes that the state has this cluster. It stays unless a plan then destroys it.
+pub fn record_refresh(cluster: &Value) {
+    append_note(&note_subject_for_cluster_token(cluster), RunNoteEvent::Comes);
+}
+
+/// Encodes the private state of a planned delete, and marks it if this run destroys everything in a state that has the
+/// cluster. A second state does not have it.
+pub fn encode_marking_whole_destroy(cluster: &Value, private: &PrivateState) -> Vec<u8> {
+    let last_event = |run: String| last_event_in_run(&run, &note_subject_for_cluster_token(cluster));
+    let encoded = private.encode();
+    if !terraform_command::is_whole_destroy() || current_run_id().and_then(last_event).is_none() {
+        return encoded;
+    }
+    let mut fields = json_fields(&encoded);
+    fields.insert(WHOLE_DESTROY_FIELD.to_owned(), true.into());
+    serde_json::Value::Object(fields).to_string().into_bytes()
+}
+
+fn json_fields(private: &[u8]) -> serde_json::Map<String, serde_json::Value> {
+    serde_json::from_slice(private).unwrap_or_default()
 }
 
 /// Records in the run's notes that the plan destroys this cluster.
@@ -57,8 +83,10 @@ pub fn private_state_for_delete(connections: &Connections, cluster: &Value, mut 
         .with_flag_set_to(connections.allows_unreachable(), PrivateFlag::DeletePlanAllowedUnreachable)
 }
 
-/// Returns whether the plan that made this private state keeps or destroys the cluster, as far as its notes show.
-pub fn planned_cluster_outcome(cluster: &Value, private: &PrivateState) -> PlannedClusterOutcome {
+/// Returns whether the plan that made this private state keeps or destroys the cluster, as far as its notes show, or
+/// else the plan itself. Here `MayBeDestroyed` is certain.
+pub fn planned_cluster_outcome(cluster: &Value, encoded: &[u8]) -> PlannedClusterOutcome {
+    let private = PrivateState::decode(encoded);
     let last_event = |subject: &RunNoteSubject| last_event_in_run(private.run_id_of_delete_plan.as_deref()?, subject);
     if last_event(&note_subject_for_cluster_token(cluster)) == Some(RunNoteEvent::Goes) {
         PlannedClusterOutcome::MayBeDestroyed
@@ -67,6 +95,8 @@ pub fn planned_cluster_outcome(cluster: &Value, private: &PrivateState) -> Plann
     } else if private.has_flag(PrivateFlag::PlanKeepsCluster) || last_event(&RunNoteSubject::DeleteInCluster).is_some()
     {
         PlannedClusterOutcome::Stays
+    } else if json_fields(encoded).contains_key(WHOLE_DESTROY_FIELD) {
+        PlannedClusterOutcome::MayBeDestroyed
     } else {
         PlannedClusterOutcome::Unknown
     }

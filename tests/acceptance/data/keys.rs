@@ -3,6 +3,7 @@
 mod bytes;
 mod delete_watch;
 mod deletes;
+mod destroys;
 mod failover;
 mod harmless_edits;
 mod logins;

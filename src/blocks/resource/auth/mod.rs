@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::{
-    AccessError, MembersOn34, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, plan_destroy,
+    AccessError, MembersOn34, REFRESH_TIMEOUT, TargetCluster, delete_or_forget, import, is_auth_enabled, plan_destroy,
     plan_id_and_replacement, refresh_response, send_auth_calls,
 };
 use crate::config::model::random::random_hex_token;
@@ -172,7 +172,7 @@ impl Resource for AuthResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let outcome = self.disable_auth(&request.prior, &request.private).await;
-        delete_response(&self.connections, ENTITY_KIND, "Access control", request, outcome).await
+        let delete = self.disable_auth(&request.prior, &request.private);
+        delete_or_forget(&self.connections, ENTITY_KIND, "Access control", &request, delete).await
     }
 }

@@ -145,6 +145,7 @@ impl Resource for ClusterResource {
     }
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
+        cluster_destroy_notes::record_refresh(&request.state);
         certificate_authorities::repair_damaged_ca_pems_in_state(&mut request.state);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.state, &Path::root(), &mut diagnostics);

@@ -10,7 +10,7 @@ use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity, private_state_for_record};
 use crate::blocks::keys_and_auth::warnings::AccessWarning;
 use crate::blocks::keys_and_auth::{
-    ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import,
+    ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, TargetCluster, delete_or_forget, import,
     is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, prefix_records, refresh_response,
 };
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -231,8 +231,8 @@ impl Resource for KeyResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let outcome = self.delete_key(&request.prior, &request.private).await;
+        let delete = self.delete_key(&request.prior, &request.private);
         let description = format!("The key {}", key_name(&request.prior));
-        delete_response(&self.connections, ENTITY_KIND, &description, request, outcome).await
+        delete_or_forget(&self.connections, ENTITY_KIND, &description, &request, delete).await
     }
 }

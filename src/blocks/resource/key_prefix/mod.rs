@@ -12,7 +12,7 @@ use crate::blocks::keys_and_auth::create_or_update::create_or_update;
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::prefix_records::{KIND, MAX_READ_BYTES, TURN};
 use crate::blocks::keys_and_auth::{
-    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, plan_destroy, plan_id_and_replacement,
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_or_forget, import, plan_destroy, plan_id_and_replacement,
     refresh_response,
 };
 use crate::config::model::private_state::PrivateState;
@@ -169,12 +169,13 @@ impl Resource for KeyPrefixResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let (outcome, warnings) = match self.delete_keys(&request).await {
-            Ok(warnings) => (Ok(()), warnings),
-            Err(error) => (Err(error), Diagnostics::new()),
+        let mut warnings = Diagnostics::new();
+        let delete = async {
+            warnings = self.delete_keys(&request).await?;
+            Ok(())
         };
         let description = describe(&request.prior);
-        let mut response = delete_response(&self.connections, KIND, &description, request, outcome).await;
+        let mut response = delete_or_forget(&self.connections, KIND, &description, &request, delete).await;
         response.diagnostics.append(warnings);
         response
     }

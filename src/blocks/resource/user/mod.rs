@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
 use crate::blocks::keys_and_auth::{
-    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_response, import, is_auth_enabled, plan_destroy,
+    AccessError, REFRESH_TIMEOUT, TargetCluster, delete_or_forget, import, is_auth_enabled, plan_destroy,
     plan_id_and_replacement, refresh_response, send_auth_calls,
 };
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
@@ -171,8 +171,8 @@ impl Resource for UserResource {
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        let outcome = self.delete_user(&request.prior, &request.private).await;
+        let delete = self.delete_user(&request.prior, &request.private);
         let description = format!("The user {}", user_name(&request.prior));
-        delete_response(&self.connections, ENTITY_KIND, &description, request, outcome).await
+        delete_or_forget(&self.connections, ENTITY_KIND, &description, &request, delete).await
     }
 }

@@ -44,7 +44,7 @@ fn under_an_alias_a_user_goes_only_with_its_cluster() -> Result<()> {
     ensure!(plan.matches("were not refreshed").count() == 1, "{plan}");
     ensure!(!plan.contains("depends_on") && !plan.contains("Code: access-not-observed"), "{plan}");
     assert_user_stays_in_state(&terraform, "destroy", &["-target=etcd_user.app"])?;
-    terraform.run_with_codes("destroy", &[])?.expect_warning("access-not-deleted", &[]).map(drop)
+    terraform.run_with_codes("destroy", &[])?.expect_success().map(drop)
 }
 
 #[test]
@@ -55,11 +55,11 @@ fn each_destroy_of_the_cluster_succeeds_without_a_quorum() -> Result<()> {
     let text = single_member_config(&lab)?.with_member("on_destroy", "\"delete_data\"").render() + &key_and_user_hcl();
     for option in ["-parallelism=1", "-target=etcd_cluster.main"] {
         bootstrap_and_stop(&lab, &terraform, &text)?;
-        terraform.run_with_codes("destroy", &[option])?.expect_warning("access-not-deleted", &[])?;
+        terraform.run_with_codes("destroy", &[option])?.expect_success()?;
     }
     bootstrap_and_stop(&lab, &terraform, &with_key_and_user_aliased(&text)?)?;
     terraform.run_with_codes("plan", &["-destroy", "-out=saved"])?.expect_success()?;
-    terraform.run_with_codes("apply", &["saved"])?.expect_warning("access-not-deleted", &[]).map(drop)
+    terraform.apply_in_other_job("saved")?.expect_success().map(drop)
 }
 
 #[test]
