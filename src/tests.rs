@@ -46,6 +46,7 @@ const DIAGNOSTIC_CODES: &[&[&str]] = &[
     blocks::resource::member::adoption::warnings::Warning::VARIANTS,
     blocks::resource::member::snapshots::warnings::BucketWarning::VARIANTS,
     blocks::resource::member::refusals::MemberBlockRefusal::VARIANTS,
+    blocks::resource::member::unused_disk::warnings::UnusedDiskFinding::VARIANTS,
     blocks::resource::member::warnings::Warning::VARIANTS,
     blocks::resource::server::refusals::ServerRefusal::VARIANTS,
     blocks::resource::server::warnings::Warning::VARIANTS,

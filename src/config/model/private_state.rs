@@ -60,10 +60,12 @@ pub enum PrivateFlag {
     RefreshCouldNotObserveServer,
     /// The last refresh found no ownership record for the `etcd_key`.
     KeyLacksRecord,
+    /// The last refresh found the member's data on the root file system, and a disk for the other default data directory.
+    DataIsBesideUnusedDisk,
 }
 
 impl PrivateFlag {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 19] = [
         Self::CreateStoppedBeforeVerification,
         Self::PlanCreatesResource,
         Self::PlanKeepsCluster,
@@ -82,6 +84,7 @@ impl PrivateFlag {
         Self::CertificateRenewalDue,
         Self::RefreshCouldNotObserveServer,
         Self::KeyLacksRecord,
+        Self::DataIsBesideUnusedDisk,
     ];
 
     /// The text that represents the flag in private state, in JSON and in the legacy format. It must never change: it
@@ -106,6 +109,7 @@ impl PrivateFlag {
             Self::CertificateRenewalDue => "due",
             Self::RefreshCouldNotObserveServer => "unobserved",
             Self::KeyLacksRecord => "no-record",
+            Self::DataIsBesideUnusedDisk => "unused-disk",
         }
     }
 

@@ -37,6 +37,7 @@ impl MemberApplyContext<'_> {
             borrow_client_certificate: false,
             check_install_blockers: true,
             check_other_data_dir: self.uses_default_data_dir,
+            check_unused_disk: false,
             read_member_id_from_wal: self.may_have_another_members_data,
             check_incoming_peer_connections: false,
             read_raft_snapshot: false,

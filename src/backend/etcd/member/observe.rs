@@ -58,6 +58,9 @@ const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(
     ],
 );
 
+const REPORT_UNUSED_DISK_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("unused_disk.sh"), &[HAS_WAL_FUNCTION]);
+
 /// Selects the optional parts of a member's observation.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ObserveOptions<'a> {
@@ -75,6 +78,9 @@ pub(crate) struct ObserveOptions<'a> {
     pub check_install_blockers: bool,
     /// Whether to check that a new member's disk is not at the other default data directory.
     pub check_other_data_dir: bool,
+    /// Whether to check that the member's data is not on the root file system beside a disk for the other default data
+    /// directory.
+    pub check_unused_disk: bool,
     /// Whether to read the member ID from the write-ahead log even if the member runs. Without a quorum, etcd may not
     /// report its ID.
     pub read_member_id_from_wal: bool,
@@ -139,7 +145,7 @@ pub(crate) fn add_observe_steps(
         .set_flag("obstacles", options.check_install_blockers)
         .set("cluster", &member.cluster.name)
         .set("data", layout.data_dir().as_str())
-        .set("other_data", other_data_dir.filter(|_| options.check_other_data_dir).unwrap_or_default())
+        .set("other_data", other_data_dir.as_deref().filter(|_| options.check_other_data_dir).unwrap_or_default())
         .set("unit", layout.unit_name())
         .set("user", layout.system_user_name())
         .set("head", wal::METADATA_PREFIX_BYTES.to_string())
@@ -155,6 +161,10 @@ pub(crate) fn add_observe_steps(
         .set("with_key", if options.borrow_client_certificate { "yes" } else { "no" })
         .include(REPORT_CLIENT_CERT_AND_KEY_FUNCTION)
         .include(OBSERVE_SCRIPT);
+    let script = match other_data_dir.filter(|_| options.check_unused_disk) {
+        Some(dir) => script.set("other_default", dir).include(REPORT_UNUSED_DISK_SCRIPT),
+        None => script,
+    };
     if !options.read_raft_snapshot {
         return script;
     }

@@ -376,10 +376,13 @@ impl<'a> DecodedApplyRequest<'a> {
     }
 
     fn private_state_after_apply(&self, responded: bool) -> PrivateState {
+        // The next plan may have no refresh.
+        let unused_disk = PrivateFlag::DataIsBesideUnusedDisk;
         self.request
             .ownership_claim
             .private_state()
             .with_flag_set_to(self.was_ever_in_quorum() || responded, PrivateFlag::MemberWasPartOfQuorum)
+            .with_flag_set_to(self.request.private_state.has_flag(unused_disk), unused_disk)
     }
 
     fn is_first_report_of_message(&self, message: &str) -> bool {

@@ -33,6 +33,7 @@ mod revocation_list;
 pub mod schema;
 pub(crate) mod snapshots;
 mod state;
+pub(crate) mod unused_disk;
 mod v2_api;
 mod version_change_checks;
 pub(crate) mod warnings;
@@ -184,6 +185,7 @@ impl Resource for MemberResource {
         diagnostics.extend(revocation_list::plan_revoked_certificates(&request.prior, &mut planned, &request.config));
         self.plan_certificate_lifetime(&request.prior, &mut planned, &request.config);
         let mut private = PrivateState::decode(&request.private);
+        diagnostics.extend(unused_disk::check(&request.prior, &planned, &request.config, &private));
         revocation_list::plan_list_option(&request.prior, &mut planned, &request.config, &private);
         restarts::plan_last_change_and_restart_reasons(&request.prior, &mut planned, &request.config, &mut private);
         diagnostics.extend(restarts::restart_warning(&request.prior, &planned));

@@ -38,7 +38,7 @@ use health::HealthRefresh;
 
 impl MemberResource {
     /// Observes the member's server, and returns the refreshed state with its warnings. The state is null if the member
-    /// is gone. Removes [`PrivateFlag::RefreshCouldNotObserveServer`] from `private` if the server was observed.
+    /// is gone. If the server was observed, the flags in `private` say what it showed.
     pub(super) async fn refresh(&self, mut state: Value, private: &mut PrivateState) -> (Value, Diagnostics) {
         let decoded = match decode_member(&state) {
             Ok(decoded) => decoded,
@@ -76,6 +76,7 @@ impl MemberResource {
             checksum_files: true,
             borrow_client_certificate: true,
             check_incoming_peer_connections: true,
+            check_unused_disk: true,
             read_raft_snapshot: may_run_affected_version(&state, &decoded),
             ..ObserveOptions::default()
         };
@@ -90,7 +91,9 @@ impl MemberResource {
                 return (state, Diagnostic::from(Warning::MemberNotObserved { server, error }).into());
             }
         };
-        *private = std::mem::take(private).without_flag(PrivateFlag::RefreshCouldNotObserveServer);
+        *private = std::mem::take(private)
+            .without_flag(PrivateFlag::RefreshCouldNotObserveServer)
+            .with_flag_set_to(observed.data.is_beside_unused_disk, PrivateFlag::DataIsBesideUnusedDisk);
         // An interrupted apply has begun the hand-over, and the state lacks the directory that its plan chose.
         if drift::is_adoption_not_begun(&state)
             && (observed.adoption.is_unfinished || observed.cluster_token.is_some())

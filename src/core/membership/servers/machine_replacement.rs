@@ -115,6 +115,12 @@ pub fn find_quorum_risk(
     })
 }
 
+/// Whether a plan replaces the machine of `server`, and those of a majority of all servers.
+pub fn is_in_replaced_majority(server: &str, machines: &BTreeMap<String, MachinePlan>) -> bool {
+    let replaced_count = machines.values().filter(|machine| **machine == MachinePlan::Replaced).count();
+    machines.get(server) == Some(&MachinePlan::Replaced) && replaced_count >= quorum(machines.len())
+}
+
 /// The counts of a cluster's voters, for a change that gives servers the addresses of empty machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VoterCountsAtNewAddresses {

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use etcd_lab::LabSpec;
 
 use super::data_volumes::{add_disk, attach_disk_copy, copy_of_disk};
-use crate::harness::configuration::Configuration;
+use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::etcd_version::TESTED_ETCD_VERSION;
 use crate::harness::observe::{assert_one_cluster, member_list, run_etcdctl, run_on};
 use crate::harness::reinstall::{HostKey, reinstall};
@@ -71,4 +71,48 @@ fn three_new_machines_find_their_kept_volumes_at_either_place() -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_disk_that_is_mounted_after_the_create_is_reported_until_it_has_the_data() -> Result<()> {
+    let hosts = ["a1", "b1"];
+    let lab = LabSpec::standard(&lab_prefix("place-late")).only_hosts(&hosts).start()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let unprotected =
+        Configuration::new(&lab, &hosts, TESTED_ETCD_VERSION)?.with_cluster("deletion_protection", "false");
+    let on = |instance: &str| {
+        let with_id = |all: Configuration, host: &&str| all.with_server(host, "instance_id", hcl_string(instance));
+        hosts.iter().fold(unprotected.clone(), with_id)
+    };
+    let plan = |configuration: Configuration| {
+        terraform.write_file("main.tf", &configuration.render())?;
+        terraform.run_with_codes("plan", &[])
+    };
+    let expect_no_finding = |configuration: Configuration| {
+        let planned = plan(configuration)?.expect_success()?;
+        ensure!(!planned.warning_codes.contains("member-disk-unused"), "{planned}");
+        Ok(())
+    };
+    // The data of a1 is on a disk of its own, so a second disk there means nothing.
+    add_disk(&lab, "a1", "/var/lib/etcd-members")?;
+    run_on(&lab, "a1", "mount /var/lib/etcd-members")?;
+    terraform.converge(&on("old").render())?;
+    run_etcdctl(&lab, "a1", "put kept yes")?;
+    run_on(&lab, "a1", "mkdir -p /var/lib/etcd && mount -t tmpfs -o mode=755 tmpfs /var/lib/etcd")?;
+    add_disk(&lab, "b1", "/var/lib/etcd")?;
+    expect_no_finding(on("old"))?;
+
+    run_on(&lab, "b1", "mount /var/lib/etcd")?;
+    let advice = ["data_dir = \"/var/lib/etcd/main\"", "terraform taint"];
+    plan(on("old"))?.expect_warning("member-disk-unused", &advice)?;
+    plan(on("new"))?.expect_refusal("member-data-not-on-disk", &advice)?;
+    expect_no_finding(on("new").with_member("data_dir", hcl_string("/var/lib/etcd-members/main")))?;
+
+    let moved = |instance| on(instance).with_member("data_dir", "each.key == \"b1\" ? \"/var/lib/etcd/main\" : null");
+    terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
+    terraform.converge(&moved("old").render())?;
+    run_on(&lab, "b1", "test -d /volume/main/member/wal")?;
+    ensure!(run_etcdctl(&lab, "b1", "get kept")?.contains("yes"));
+    expect_no_finding(moved("new"))
 }

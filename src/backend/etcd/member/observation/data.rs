@@ -25,6 +25,9 @@ pub(crate) struct ObservedData {
     pub previous_dir: Option<String>,
     /// Whether the server has a disk or data for the other default data directory, and none for the desired one.
     pub is_prepared_for_other_dir: bool,
+    /// Whether the data is on the root file system, and a disk is mounted for the other default data directory. Read
+    /// only with `ObserveOptions::check_unused_disk`.
+    pub is_beside_unused_disk: bool,
     /// Read only with `ObserveOptions::read_raft_snapshot`.
     pub raft_snapshots: Option<ObservedSnapshots>,
 }
@@ -56,6 +59,7 @@ impl ObservedData {
             inner_mount: mounts::mount_point_inside_data(output),
             previous_dir: text("elsewhere"),
             is_prepared_for_other_dir: output.value("prepared-data").is_some(),
+            is_beside_unused_disk: output.value("unused-disk").is_some(),
             raft_snapshots: raft_snapshot::reported_snapshots(output),
         }
     }
