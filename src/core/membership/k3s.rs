@@ -16,6 +16,7 @@ pub mod declared_files;
 pub mod flannel;
 pub mod join_ports;
 pub mod member_addresses;
+pub mod own_options;
 pub mod start_requirements;
 pub mod step;
 pub mod tokens;
@@ -103,6 +104,9 @@ pub enum K3sStartRefusal {
     /// The server lacks something that address translation needs. The text is the message.
     #[strum(serialize = "no-address-translation")]
     MissingNatRequirement(String),
+    /// A default of the provider would override this option of the server's own configuration.
+    #[strum(serialize = "option-overridden")]
+    OwnOptionOverridden { own: Box<own_options::OwnOption>, default: String },
     /// The server's member was removed from the cluster, and no other server holds data.
     #[strum(serialize = "member-removed")]
     MemberRemovedAndNoOtherData,
@@ -148,6 +152,15 @@ impl fmt::Display for K3sStartRefusal {
                  k3s-agent-uninstall.sh, and apply again"
             ),
             Self::MissingNatRequirement(description) => f.write_str(description),
+            Self::OwnOptionOverridden { own, default } => write!(
+                f,
+                "sets {name} to {value:?} in {file}, which the provider's default {default:?} would override. k3s was not started. To keep your value, \
+                 put it into `config` of all etcd_k3s_servers:\n\n  {name:?} = {value:?}\n\nTo use the default, as the cluster's other servers may \
+                 already do, remove the option from that file. Then apply again",
+                file = own.file,
+                name = own.name,
+                value = own.value
+            ),
             Self::MemberRemovedAndNoOtherData => f.write_str(
                 "holds the data of a member that was removed from its cluster (/var/lib/rancher/k3s/server/db/etcd/tombstone). No other server holds data, \
                  so there is no cluster to join. This server's data may be the last copy, and was not changed. Bring the other servers back. If they are \

@@ -65,3 +65,29 @@ fn a_cluster_without_the_defaults_keeps_its_options_and_never_returns_to_vxlan()
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn no_default_overrides_the_servers_own_file_at_the_first_start() -> Result<()> {
+    let lab = k3s_lab("k3s-own-file", &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let write_own_file = |text: &str| lab.write_file("a1", "/etc/rancher/k3s/config.yaml", text.as_bytes());
+    write_own_file("flannel-backend: none\r\nsecrets-encryption: false\r\n")?;
+    let k3s = without_backend(&lab, &["a1"])?;
+    terraform.write_config_and_init(&k3s.render())?;
+    let line = r#""flannel-backend" = "none""#;
+    terraform.run_with_codes("apply", &[])?.expect_refusal("k3s-option-overridden", &[line])?;
+    let k3s = k3s.with_server("config", format!("{{ disable-agent = true, {line} }}"));
+    terraform.write_file("main.tf", &k3s.render())?;
+    terraform
+        .run_with_codes("apply", &[])?
+        .expect_refusal("k3s-option-overridden", &[r#""secrets-encryption" = "false""#])?;
+    run_on(&lab, "a1", "test ! -e /etc/systemd/system/k3s.service")?;
+
+    write_own_file("flannel-backend: vxlan\nsecrets-encryption: true\n# secrets-encryption: false\n")?;
+    terraform.converge(&k3s.render())?;
+    // A server that has run starts again, whatever its file says.
+    write_own_file("secrets-encryption: false\n")?;
+    run_on(&lab, "a1", "systemctl stop k3s")?;
+    terraform.apply().map(drop)
+}

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::harness::observe::run_on;
+use crate::harness::unpacked_packages::install_package;
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
@@ -139,5 +140,35 @@ fn no_server_leaves_vxlan_while_one_lacks_wireguard() -> Result<()> {
     fake_wireguard_failure(&lab, "a2", "etcd-k3s-try")?;
     terraform.write_file("main.tf", &k3s.with_pods().render())?;
     terraform.run_with_codes("apply", &[])?.expect_refusal("k3s-no-wireguard", &["a2"])?;
+    fake_wireguard_failure(&lab, "a2", "nothing")?;
+    start_wireguard(&lab, "a2", "wg0", 51820)?;
+    terraform.run_with_codes("apply", &[])?.expect_refusal("k3s-no-wireguard", &["a2", "51820"])?;
     run_on(&lab, "a1", "! grep -r wireguard /etc/rancher/k3s").map(drop)
+}
+
+fn start_wireguard(lab: &Lab, host: &str, interface: &str, port: u16) -> Result<()> {
+    install_package(lab, host, "wireguard-go")?;
+    run_on(lab, host, &format!("systemd-run --quiet --collect --unit={interface} wireguard-go -f {interface}"))?;
+    let up = format!(
+        "wg set {interface} listen-port {port} && /usr/bin/ip link set {interface} up && ss -Hlun | grep :{port}"
+    );
+    eventually("WireGuard listens", || Ok(lab.exec(host, &up)?.success()))
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn only_flannel_may_hold_the_port_of_wireguard() -> Result<()> {
+    let lab = k3s_lab("k3s-wg-port", &["a1"])?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let k3s = K3sConfiguration::new(&lab, &["a1"])?.with_pods();
+    fake_wireguard_failure(&lab, "a1", "nothing")?;
+    start_wireguard(&lab, "a1", "wg0", 51820)?;
+    terraform.write_config_and_init(&k3s.render())?;
+    terraform.run_with_codes("apply", &[])?.expect_refusal("k3s-no-wireguard", &["51820", "wg show"])?;
+    run_on(&lab, "a1", "test ! -e /etc/systemd/system/k3s.service")?;
+    terraform.converge(&k3s.clone().with_server("config", r#"{ "flannel-conf" = "/etc/flannel.json" }"#).render())?;
+
+    run_on(&lab, "a1", "wg set wg0 listen-port 51900")?;
+    start_wireguard(&lab, "a1", "flannel-wg", 51820)?;
+    terraform.converge(&k3s.render()).map(drop)
 }

@@ -6,91 +6,122 @@ use super::apply_context::K3sServerApplyContext;
 use super::config_files::{TOKEN_FILE, parse_cluster_wide_options};
 use super::errors::K3sApplyError;
 use super::install::{self, ObservedK3sInstallation};
+use super::own_options;
 use crate::backend::k3s::server_queries::{KubernetesNodeObject, delete_node_object, query_versions_and_tokens};
 use crate::core::membership::k3s::start_requirements::{StartRequirement, requirements_to_check};
 use crate::core::membership::k3s::tokens;
 use crate::core::membership::k3s::versions::{VersionRefusal, first_server_with_incompatible_version};
 use crate::fleet::members::survey::Survey;
 use crate::fleet::servers::parallel::{root_only_one_line_file, run_on_each_server};
-use crate::host::{Host, Script, Secret};
+use crate::host::{Host, Script, ScriptOutput, Secret};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const TEST_WIREGUARD_SCRIPT: &str = "ip link add etcd-k3s-try type wireguard || true; ip link delete etcd-k3s-try";
+/// CA6C is 51820. A WireGuard interface binds its port when it comes up, so one that is up has got it.
+const TEST_WIREGUARD_PORT_SCRIPT: &str = "! grep -qs '^ *[0-9]*: [0-9A-F]*:CA6C ' /proc/net/udp /proc/net/udp6 || \
+    [ -n \"$(ip link show dev flannel-wg up 2>/dev/null)\" ]";
+
+/// Extends a script so that it tells the position of each requirement that the server lacks.
+fn add_requirement_tests(script: Script, requirements: &[StartRequirement]) -> Script {
+    let script = script.line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin");
+    requirements.iter().enumerate().fold(script, |script, (position, requirement)| {
+        let test_command = match requirement {
+            StartRequirement::SecretsEncryptionKeyFile => {
+                "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]"
+            }
+            StartRequirement::FlannelInterfaceExists => "ip link show dev \"$interface\" >/dev/null 2>&1",
+            StartRequirement::WireGuardSupport => TEST_WIREGUARD_SCRIPT,
+            StartRequirement::WireGuardPort => TEST_WIREGUARD_PORT_SCRIPT,
+        };
+        script.line(format!("if ! {{ {test_command}; }}; then tell_each lacks {position}; fi"))
+    })
+}
+
+fn first_missing(output: &ScriptOutput, requirements: &[StartRequirement]) -> Option<StartRequirement> {
+    output.values("lacks").find_map(|position| requirements.get(position.parse::<usize>().ok()?).copied())
+}
 
 impl K3sServerApplyContext<'_> {
     /// Refuses a server that lacks something that its k3s options need: the encryption key file, the flannel interface,
-    /// or WireGuard.
+    /// WireGuard or its port. Also refuses a first start that would override the server's own options.
     pub(super) async fn check_start_requirements(
         &self,
         host: &Host,
         observed: &ObservedK3sInstallation,
     ) -> Result<(), K3sApplyError> {
         let installed = observed.config_file_contents.as_deref();
+        let server = self.server.server.clone();
+        if installed.is_none()
+            && let Some(refusal) =
+                own_options::refusal_before_first_start(self.server, self.rendered_k3s_config, &observed.own_options)
+        {
+            return Err(K3sApplyError::Refused { server, refusal });
+        }
+
         // With an external datastore, the token file is the sign that k3s has run.
         let has_data = observed.has_etcd_wal || (!self.server.has_embedded_etcd() && observed.join_token.is_some());
         let runs_as_desired = observed.service_state().is_active() && installed == Some(self.rendered_k3s_config);
         let desired = parse_cluster_wide_options(self.rendered_k3s_config);
         let installed = installed.map(parse_cluster_wide_options);
         let interface = self.server.config.iter().find_map(|config| config.get("flannel-iface"));
-        for requirement in requirements_to_check(
+        let mut requirements = requirements_to_check(
             &desired,
             installed.as_ref(),
             has_data,
             self.server.runs_agent(),
             runs_as_desired,
             interface.is_some(),
-        ) {
-            // The others take the file from the datastore when they restart.
-            if requirement == StartRequirement::SecretsEncryptionKeyFile
-                && query_versions_and_tokens(self.connections, &self.server.cluster)
-                    .await
-                    .values()
-                    .any(|peer| peer.has_secrets_encryption_key_file)
-            {
-                continue;
-            }
-            let test_command = match requirement {
-                StartRequirement::SecretsEncryptionKeyFile => {
-                    "[ -s /var/lib/rancher/k3s/server/cred/encryption-config.json ]"
-                }
-                StartRequirement::FlannelInterfaceExists => "ip link show dev \"$interface\" >/dev/null 2>&1",
-                StartRequirement::WireGuardSupport => TEST_WIREGUARD_SCRIPT,
-            };
-            let script = Script::new("checking the requirements of k3s")
-                .set("interface", interface.map_or("", String::as_str))
-                .line("PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin")
-                .line(format!("if {test_command}; then tell has yes; fi"));
-            if host.run_checked(&script).await?.value("has").is_none() {
-                let server = self.server.server.clone();
-                return Err(K3sApplyError::StartRequirementMissing { server, requirement });
-            }
-            if requirement == StartRequirement::WireGuardSupport
-                && installed.as_ref().is_some_and(|installed| installed.has_value("flannel-backend", "vxlan"))
-            {
-                self.check_all_have_wireguard().await?;
-            }
+        );
+        if own_options::has_own_flannel_conf(self.server, &observed.own_options) {
+            requirements.retain(|requirement| *requirement != StartRequirement::WireGuardPort);
+        }
+        // The others take the file from the datastore when they restart.
+        if requirements.contains(&StartRequirement::SecretsEncryptionKeyFile)
+            && query_versions_and_tokens(self.connections, &self.server.cluster)
+                .await
+                .values()
+                .any(|peer| peer.has_secrets_encryption_key_file)
+        {
+            requirements.retain(|requirement| *requirement != StartRequirement::SecretsEncryptionKeyFile);
+        }
+        if requirements.is_empty() {
+            return Ok(());
+        }
+
+        let script =
+            Script::new("checking the requirements of k3s").set("interface", interface.map_or("", String::as_str));
+        let output = host.run_checked(&add_requirement_tests(script, &requirements)).await?;
+        if let Some(requirement) = first_missing(&output, &requirements) {
+            return Err(K3sApplyError::StartRequirementMissing { server, requirement });
+        }
+        requirements.retain(|requirement| {
+            matches!(requirement, StartRequirement::WireGuardSupport | StartRequirement::WireGuardPort)
+        });
+        if !requirements.is_empty()
+            && installed.is_some_and(|installed| installed.has_value("flannel-backend", "vxlan"))
+        {
+            self.check_all_can_use_wireguard(&requirements).await?;
         }
         Ok(())
     }
 
-    /// Refuses a switch from VXLAN if any server lacks WireGuard. If only some servers switched, their pods would not
-    /// reach those of the others.
-    async fn check_all_have_wireguard(&self) -> Result<(), K3sApplyError> {
-        let script = &Script::new("trying WireGuard").line(format!(
-            "if ip link show dev flannel.1 >/dev/null 2>&1 && ! {{ {TEST_WIREGUARD_SCRIPT}; }}; then tell lacks yes; fi"
-        ));
+    /// Refuses a switch from VXLAN if any server lacks one of these requirements. If only some servers switched, their
+    /// pods would not reach those of the others.
+    async fn check_all_can_use_wireguard(&self, requirements: &[StartRequirement]) -> Result<(), K3sApplyError> {
+        let script = Script::new("trying WireGuard").line("if [ -e /sys/class/net/flannel.1 ]; then");
+        let script = &add_requirement_tests(script, requirements).line("fi");
         let servers = &self.server.cluster.servers;
         let time_limit = std::time::Duration::from_secs(30);
         let outputs = run_on_each_server(self.connections, servers, time_limit, |_, host| async move {
             host.run_checked(script).await
         });
-        let lacking = outputs
-            .await
-            .into_iter()
-            .find(|(_, output)| output.as_ref().is_ok_and(|output| output.value("lacks").is_some()));
-        lacking.map_or(Ok(()), |(server, _)| {
-            Err(K3sApplyError::StartRequirementMissing { server, requirement: StartRequirement::WireGuardSupport })
-        })
+        let lacking = outputs.await.into_iter().find_map(|(server, output)| {
+            Some(K3sApplyError::StartRequirementMissing {
+                server,
+                requirement: first_missing(&output.ok()?, requirements)?,
+            })
+        });
+        lacking.map_or(Ok(()), Err)
     }
 
     /// Writes a rotated token to the server. This happens before the server's turn, since any restart needs the new

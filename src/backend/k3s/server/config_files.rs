@@ -237,7 +237,7 @@ pub(crate) fn changed_option_names(before: &str, after: &str) -> Vec<String> {
     changed.cloned().collect()
 }
 
-fn parse_options(configuration: &str) -> BTreeMap<String, Vec<String>> {
+pub(super) fn parse_options(configuration: &str) -> BTreeMap<String, Vec<String>> {
     let options = yaml::parse_options(configuration).unwrap_or_default();
     let options = options.iter().map(|(option, value)| {
         let values = match value {

@@ -7,8 +7,8 @@ use time::OffsetDateTime;
 
 use super::config_files::{AGENT_TOKEN_FILE_PREFIX, CONFIG_FILE, K3sServerModel, TOKEN_FILE};
 use super::declared_files::{self, FileChanges};
-use super::flannel;
 use super::permissions::{self, FileAccess};
+use super::{flannel, own_options};
 use crate::ambient::clock;
 use crate::backend::k3s::{
     BINARY_INFO_FUNCTIONS, DATASTORE_CA_CHANGE_FUNCTIONS, INSTALLED_BINARY_FUNCTIONS, MOVE_ASIDE_FUNCTIONS,
@@ -17,6 +17,7 @@ use crate::backend::k3s::{
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::k3s::certificate_renewal::{ExpiringCertificates, find_expiring_certificates};
 use crate::core::membership::k3s::flannel::NetworkInterfaces;
+use crate::core::membership::k3s::own_options::OwnOption;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::etcd::certificates::{expiry_of_expired_by_purpose, parse};
 use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
@@ -94,6 +95,7 @@ pub(crate) struct ObservedK3sInstallation {
     /// Whether the server's file for `secrets-encryption` has no key, as `k3s secrets-encrypt enable` leaves it.
     pub encryption_config_lacks_key: bool,
     pub network_interfaces: NetworkInterfaces,
+    pub own_options: Vec<OwnOption>,
     pub starts_at_boot: bool,
     pub read_only_disk: Option<String>,
     pub file_access: FileAccess,
@@ -173,7 +175,7 @@ pub(crate) async fn observe_installation(
         .set("head", wal::METADATA_PREFIX_BYTES.to_string())
         .include(OBSERVE_SCRIPT);
     let script = declared_files::add_observe_steps(permissions::add_observe_steps(script, server), server);
-    let output = host.run_checked(&flannel::add_observe_steps(script, server)).await?;
+    let output = host.run_checked(&flannel::add_observe_steps(own_options::add_observe_steps(script), server)).await?;
     Ok(parse_installation(&output, server, permissions::judge(host, server, &output).await?))
 }
 
@@ -217,6 +219,7 @@ fn parse_installation(
         agent_token: text("agent-token").map(|token| Secret::new(token.trim())),
         encryption_config_lacks_key: output.value("encryption-without-key").is_some(),
         network_interfaces: flannel::parse_interfaces(output),
+        own_options: own_options::parse(output),
         read_only_disk: faults::read_only_disk(output),
         starts_at_boot: service.is_enabled(),
         file_access,

@@ -10,6 +10,7 @@ pub(crate) mod errors;
 pub(crate) mod flannel;
 pub(crate) mod install;
 mod join_ports;
+mod own_options;
 pub(crate) mod permissions;
 mod reconcile_backend;
 pub(crate) mod release;

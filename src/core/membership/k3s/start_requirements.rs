@@ -23,6 +23,14 @@ pub enum StartRequirement {
     #[strum(serialize = "no-wireguard")]
     WireGuardSupport,
     #[error(
+        "has UDP port 51820 in use, and not by flannel-wg, so flannel would make k3s and its etcd exit again and again. k3s was not started or restarted. \
+         Run `wg show` and `ss -lunp sport = :51820` on the server as root, and give that WireGuard interface or program another port. Then apply \
+         again. If all nodes share a private network that you trust, you can instead set \"flannel-backend\" = \"vxlan\" in `config` of all servers, \
+         which does not encrypt"
+    )]
+    #[strum(serialize = "no-wireguard")]
+    WireGuardPort,
+    #[error(
         "has no interface with the name that `flannel-iface` gives, so k3s and its etcd would not start. k3s was not started or restarted. Run `ip \
          -brief address` on the server, and set `flannel-iface` in `config` to one of the listed names. Then apply again"
     )]
@@ -48,7 +56,7 @@ pub fn requirements_to_check(
         requirements.push(StartRequirement::SecretsEncryptionKeyFile);
     }
     if starts_flannel && desired.has_value("flannel-backend", "wireguard-native") {
-        requirements.push(StartRequirement::WireGuardSupport);
+        requirements.extend([StartRequirement::WireGuardSupport, StartRequirement::WireGuardPort]);
     }
     if starts_flannel && names_interface && !desired.has_value("flannel-backend", "none") {
         requirements.push(StartRequirement::FlannelInterfaceExists);
