@@ -253,6 +253,7 @@ fn changes_of_files_outlast_a_power_cut() {
         "host/files.sh",
         "host/privilege.sh",
         "etcd/manual_cleanup.rs",
+        "backend/etcd/cluster/survivor_rebuild.rs",
         "fleet/members/raft_log/warnings.rs",
         "core/membership/bootstrap/refusal.rs",
         "core/membership/data/inner_mount.rs",

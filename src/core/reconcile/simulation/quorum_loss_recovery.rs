@@ -64,7 +64,7 @@ impl RecoveryBackend<'_> {
                     reported_voters: simulation.query_own_voter_report(server),
                     revision: None,
                     // The members on odd servers give no status without a quorum, like etcd 3.4.
-                    commit_index: machine.data_if_running().filter(|_| server % 2 == 0).map(commit_index),
+                    commit_index: machine.data_if_running().filter(|_| server.is_multiple_of(2)).map(commit_index),
                     mount_point_inside_data_dir: None,
                     read_only_disk: None,
                     db_file_bytes: None,
