@@ -217,12 +217,13 @@ pub async fn plan_destroy(
     }
     let delete_private = private_state_after_failed_delete(PrivateState::decode(private));
     let cluster = prior.get(AUTH.cluster());
-    let delete_private = cluster_destroy_notes::private_state_for_delete(connections, cluster, delete_private);
+    let delete_private = cluster_destroy_notes::private_state_for_delete(connections, cluster, delete_private)
+        .with_flag_set_to(cluster_destroy_notes::is_in_whole_destroy(cluster), PrivateFlag::PlanDestroysCluster);
     record_object_event_in_run_notes(delete_private.terraform_object_id.as_ref(), RunNoteEvent::Goes);
     let entity = KeyOrAuthEntity::from_block(kind, prior);
     let mut refusals = refuse_moved_block(connections, &entity, ObjectPlan::Delete, &delete_private);
     refusals.append(entity.refuse_if_at_two_terraform_addresses(connections, private, ObjectPlan::Delete));
     let regrouped = regrouping::check(connections, prior, &Value::Null, private);
     refusals.extend(regrouped.filter(|_| !refusals.has_errors()));
-    (cluster_destroy_notes::encode_marking_whole_destroy(cluster, &delete_private), refusals)
+    (delete_private.encode(), refusals)
 }

@@ -10,9 +10,6 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::terraform_command;
 use crate::plugin::value::Value;
 
-/// A field that only the plan of a delete adds to the JSON of [`PrivateState`]. That type drops it, so no state keeps it.
-const WHOLE_DESTROY_FIELD: &str = "whole_destroy";
-
 fn note_subject_for_cluster_token(cluster: &Value) -> RunNoteSubject {
     RunNoteSubject::ClusterWithToken(cluster.known(CLUSTER.token()).unwrap_or_default().to_owned())
 }
@@ -30,21 +27,10 @@ pub fn record_refresh(cluster: &Value) {
     append_note(&note_subject_for_cluster_token(cluster), RunNoteEvent::Comes);
 }
 
-/// Encodes the private state of a planned delete, and marks it if this run destroys everything in a state that has the
-/// cluster. A second state does not have it.
-pub fn encode_marking_whole_destroy(cluster: &Value, private: &PrivateState) -> Vec<u8> {
+/// Whether this run destroys everything in a state that has this cluster. A second state does not have it.
+pub fn is_in_whole_destroy(cluster: &Value) -> bool {
     let last_event = |run: String| last_event_in_run(&run, &note_subject_for_cluster_token(cluster));
-    let encoded = private.encode();
-    if !terraform_command::is_whole_destroy() || current_run_id().and_then(last_event).is_none() {
-        return encoded;
-    }
-    let mut fields = json_fields(&encoded);
-    fields.insert(WHOLE_DESTROY_FIELD.to_owned(), true.into());
-    serde_json::Value::Object(fields).to_string().into_bytes()
-}
-
-fn json_fields(private: &[u8]) -> serde_json::Map<String, serde_json::Value> {
-    serde_json::from_slice(private).unwrap_or_default()
+    terraform_command::is_whole_destroy() && current_run_id().and_then(last_event).is_some()
 }
 
 /// Records in the run's notes that the plan destroys this cluster.
@@ -85,8 +71,7 @@ pub fn private_state_for_delete(connections: &Connections, cluster: &Value, mut 
 
 /// Returns whether the plan that made this private state keeps or destroys the cluster, as far as its notes show, or
 /// else the plan itself. Here `MayBeDestroyed` is certain.
-pub fn planned_cluster_outcome(cluster: &Value, encoded: &[u8]) -> PlannedClusterOutcome {
-    let private = PrivateState::decode(encoded);
+pub fn planned_cluster_outcome(cluster: &Value, private: &PrivateState) -> PlannedClusterOutcome {
     let last_event = |subject: &RunNoteSubject| last_event_in_run(private.run_id_of_delete_plan.as_deref()?, subject);
     if last_event(&note_subject_for_cluster_token(cluster)) == Some(RunNoteEvent::Goes) {
         PlannedClusterOutcome::MayBeDestroyed
@@ -95,7 +80,7 @@ pub fn planned_cluster_outcome(cluster: &Value, encoded: &[u8]) -> PlannedCluste
     } else if private.has_flag(PrivateFlag::PlanKeepsCluster) || last_event(&RunNoteSubject::DeleteInCluster).is_some()
     {
         PlannedClusterOutcome::Stays
-    } else if json_fields(encoded).contains_key(WHOLE_DESTROY_FIELD) {
+    } else if private.has_flag(PrivateFlag::PlanDestroysCluster) {
         PlannedClusterOutcome::MayBeDestroyed
     } else {
         PlannedClusterOutcome::Unknown

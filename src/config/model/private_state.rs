@@ -25,6 +25,8 @@ pub enum PrivateFlag {
     PlanCreatesResource,
     /// This run's plan keeps the object's cluster.
     PlanKeepsCluster,
+    /// The plan of the object's delete destroys its whole state, which has the object's cluster.
+    PlanDestroysCluster,
     /// This run plans the object's cluster after the object, so whether the cluster stays was not known yet.
     ClusterNotPlannedYet,
     /// This run's plan of the cluster recovers it without the member's server.
@@ -65,10 +67,11 @@ pub enum PrivateFlag {
 }
 
 impl PrivateFlag {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 20] = [
         Self::CreateStoppedBeforeVerification,
         Self::PlanCreatesResource,
         Self::PlanKeepsCluster,
+        Self::PlanDestroysCluster,
         Self::ClusterNotPlannedYet,
         Self::PlannedRecoveryDropsServer,
         Self::PeerAddressesNotWritten,
@@ -94,6 +97,7 @@ impl PrivateFlag {
             Self::CreateStoppedBeforeVerification => "unverified",
             Self::PlanCreatesResource => "created",
             Self::PlanKeepsCluster => "cluster-stays",
+            Self::PlanDestroysCluster => "cluster-goes",
             Self::ClusterNotPlannedYet => "cluster-unknown",
             Self::PlannedRecoveryDropsServer => "lost",
             Self::PeerAddressesNotWritten => "unreached",
