@@ -251,7 +251,8 @@ impl fmt::Display for RecoveryRefusal {
                 }
                 f.write_str(
                     "If a member other than the survivor can't be repaired, stop its service, move the directory `member` out of its data directory, \
-                     and apply with `recovery`",
+                     and apply with `recovery`. That loses the writes that this member has and the survivor lacks. To keep them, follow \"Restore \
+                     the database of a damaged member\" in the guide \"Damaged members\" instead",
                 )
             }
         }
