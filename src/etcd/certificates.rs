@@ -27,7 +27,7 @@ use x509_parser::pem::Pem;
 use super::version::MinorVersion;
 use crate::core::topology::{ClusterName, Domain, Server, ServerName};
 use crate::input::{find_common_mistake_in_key_text, normalize_whitespace};
-pub use expiring_serials::{ExpiringSerials, MAX_REVOKED_BY_DELETES};
+pub use expiring_serials::ExpiringSerials;
 pub use parse::{
     CertificateInfo, are_all_expired, count_certificates, expiry_of_expired_by_purpose, parse, parse_all,
     share_a_certificate,

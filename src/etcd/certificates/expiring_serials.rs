@@ -8,9 +8,6 @@ use time::format_description::well_known::Rfc3339;
 
 use super::{Serial, parse};
 
-/// How many numbers are read from a server, and from how many on a cluster's state takes no more.
-pub const MAX_REVOKED_BY_DELETES: usize = 10_000;
-
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExpiringSerials(BTreeMap<Serial, OffsetDateTime>);
 
@@ -24,7 +21,7 @@ impl ExpiringSerials {
     /// Reads what [`fmt::Display`] writes: a server's file.
     #[must_use]
     pub fn from_lines(text: &str) -> Self {
-        Self::from_texts(text.lines().filter_map(|line| line.trim().split_once(' ')).take(MAX_REVOKED_BY_DELETES))
+        Self::from_texts(text.lines().filter_map(|line| line.trim().split_once(' ')))
     }
 
     /// Those of these certificates in PEM that are readable, and no CA.
@@ -84,6 +81,12 @@ impl fmt::Display for ExpiringSerials {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_file_is_read_whole() {
+        let lines = String::from_iter((1..=10_001).map(|number| format!("{number:x} 2100-01-01T00:00:00Z\n")));
+        assert_eq!(ExpiringSerials::from_lines(&lines).serials().len(), 10_001);
+    }
 
     #[test]
     fn a_file_is_read_without_its_damaged_lines_and_no_server_shortens_a_revocation() {

@@ -10,7 +10,7 @@ use crate::backend::etcd::cluster::observation::{ServerObservation, ca_digests};
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::serials::{expiring_serials, revoked_certificates_value, serials_of_list};
 use crate::config::schema::cluster::{CLUSTER, TLS};
-use crate::etcd::certificates::{MAX_REVOKED_BY_DELETES, Serial, parse_revocation_entry};
+use crate::etcd::certificates::{Serial, parse_revocation_entry};
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -51,11 +51,9 @@ pub(super) fn plan_revoked_certificates(prior: &Value, planned: &mut Value) {
 /// Adds to `revoked_certificates` what deletes have left on the servers that have a member of this cluster.
 pub(super) fn refresh_revoked_certificates(state: &mut Value, servers: &[&ServerObservation]) {
     let cas = ca_digests(state.known(CLUSTER.certificate_authorities().client().trusted()).unwrap_or_default());
-    let mut revoked = expiring_serials(state.get(CLUSTER.revoked_certificates()));
-    if revoked.serials().len() < MAX_REVOKED_BY_DELETES {
-        let own_servers = servers.iter().filter(|server| !server.peer_and_client_ca_digests[1].is_disjoint(&cas));
-        revoked = own_servers.fold(revoked, |revoked, server| revoked.with(&server.revoked_serials));
-    }
+    let own_servers = servers.iter().filter(|server| !server.peer_and_client_ca_digests[1].is_disjoint(&cas));
+    let revoked = expiring_serials(state.get(CLUSTER.revoked_certificates()));
+    let revoked = own_servers.fold(revoked, |revoked, server| revoked.with(&server.revoked_serials));
     let unrevoked = serials_of_list(state.get(CLUSTER.tls().unrevoked()));
     state.set(
         CLUSTER.revoked_certificates(),
