@@ -14,8 +14,8 @@ use time::macros::datetime;
 use super::parse::parse_certificate_blocks;
 use super::{CertificateError, Serial, base_certificate_params, generation_error};
 
-/// The most digits that a number of 128 bits has in hexadecimal. In decimal nearly all have more.
-const MAX_DIGITS_WITHOUT_LETTER: usize = 32;
+/// The most digits that a number of 64 bits has in hexadecimal. In decimal nearly all have more.
+const MAX_DIGITS_WITHOUT_LETTER: usize = 16;
 
 /// The first bytes of an Ed25519 key in PKCS #8; the 32 bytes of the key follow (RFC 8410).
 const ED25519_PKCS8_PREFIX: [u8; 16] =
@@ -39,13 +39,14 @@ pub fn parse_revocation_entry(text: &str) -> Result<Vec<Serial>, String> {
         return Ok(meant.map(|(_, certificate)| certificate.serial).collect());
     }
     let text = crate::input::normalize_whitespace(text);
-    let digits = text.trim().trim_start_matches("serial=");
-    if digits.len() > MAX_DIGITS_WITHOUT_LETTER && digits.bytes().all(|byte| byte.is_ascii_digit()) {
+    let text = text.trim();
+    if text.len() > MAX_DIGITS_WITHOUT_LETTER && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(
-            "this looks like a decimal number, which would revoke nothing. Give the certificate itself, in PEM".into(),
+            "this looks like a decimal number, which would revoke nothing. Give the certificate itself, in PEM, or the line that \
+             `openssl x509 -noout -serial` prints".into(),
         );
     }
-    let serial = Serial::from_hex(&digits.replace(':', ""));
+    let serial = Serial::from_hex(&text.trim_start_matches("serial=").replace(':', ""));
     serial.map(|serial| vec![serial]).ok_or_else(|| {
         "it is neither a certificate in PEM form nor a serial number of up to 40 hexadecimal digits".into()
     })
@@ -131,6 +132,16 @@ mod tests {
     use super::*;
     use crate::core::topology::ClusterName;
     use crate::etcd::certificates::{Ca, CaPurpose, LeafRequest, parse};
+
+    #[test]
+    fn a_decimal_number_of_64_bits_is_refused() {
+        assert!(parse_revocation_entry("5577006791947779410").is_err());
+        for hexadecimal in
+            ["1234567890123456", "serial=5577006791947779410", "55:77:00:67:91:94:77:79:41", "4d65822107fcfd52"]
+        {
+            assert!(parse_revocation_entry(hexadecimal).is_ok(), "{hexadecimal}");
+        }
+    }
 
     fn serials(texts: &[&str]) -> BTreeSet<Serial> {
         texts.iter().map(|text| Serial::from_hex(text).unwrap()).collect()
