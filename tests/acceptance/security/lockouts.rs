@@ -32,8 +32,8 @@ fn a_rotation_waits_for_a_value_that_the_cluster_never_had() -> Result<()> {
 
     terraform.write_file("main.tf", &text("\"b\""))?;
     terraform.run_with_codes("apply", &["-target=etcd_cluster.main"])?.expect_success()?;
-    terraform.write_file("main.tf", &text("\"c\""))?;
-    terraform.run_with_codes("plan", &[])?.expect_refusal("ca-rotation-step-unfinished", &["terraform apply"])?;
+    terraform.write_file("main.tf", &text("\"during step 1\""))?;
+    terraform.apply()?;
     for (request, phase, advice) in
         [("\"b\"", "trusted", "client.trusted"), ("terraform_data.later.output", "issued", "new client CA")]
     {

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use time::OffsetDateTime;
 
 use super::certificate_revocation::dropped_revocations_warning;
-use super::refusals::ClusterRefusal;
 use super::warnings::Warning;
 use crate::ambient::clock;
 use crate::config::declare::object;
@@ -34,8 +33,6 @@ pub(super) const ROTATION_PHASE_CERTS_REISSUED: &str = "issued";
 pub(super) struct RotationContext {
     /// The values that `tls.ca_rotation` had in earlier applies.
     pub earlier_requests: BTreeSet<String>,
-    /// Whether the plan recovers or rolls back the cluster.
-    pub recovers: bool,
 }
 
 /// What `tls.ca_rotation` asks of a plan.
@@ -127,17 +124,6 @@ fn plan_rotation(
         }
         return Diagnostic::from(Warning::CaRotationWaits { next_step }).into();
     }
-    let unfinished_step = match phase {
-        Some(ROTATION_PHASE_TRUSTING_BOTH_CAS) => Some(1),
-        Some(ROTATION_PHASE_REISSUING_CERTS) => Some(2),
-        _ => None,
-    };
-    // A dead server keeps a step unfinished, so its removal must get through.
-    let may_be_emergency = context.recovers || prior.get(CLUSTER.servers()) != planned.get(CLUSTER.servers());
-    if let Some(step) = unfinished_step.filter(|_| request == Request::NextStep && !may_be_emergency) {
-        return Diagnostic::from(ClusterRefusal::CaRotationStepUnfinished { step }).into();
-    }
-
     let is_requested = request != Request::Nothing;
     let cas = CA_STATE_AND_CONFIG_FIELDS.map(|(kind, attribute)| {
         let prior_ca = prior_cas.get(kind);
@@ -449,10 +435,10 @@ mod tests {
     }
 
     /// The planned `rotation` and the codes, for a cluster whose `ca_rotation` was "1" and is "2".
-    fn plan_step(prior: &Value, request: Value, recovers: bool) -> (Value, Vec<&'static str>) {
+    fn plan_step(prior: &Value, request: Value) -> (Value, Vec<&'static str>) {
         let (mut planned, mut reported) = (prior.clone(), Diagnostics::new());
         planned.set("tls", Value::object([("ca_rotation", request)]));
-        let context = RotationContext { earlier_requests: ["1".to_owned()].into(), recovers };
+        let context = RotationContext { earlier_requests: ["1".to_owned()].into() };
         plan_cas(prior, &mut planned, &context, &mut reported);
         (planned.get("rotation").clone(), reported.iter().filter_map(|one| one.code).collect())
     }
@@ -461,34 +447,24 @@ mod tests {
     fn only_a_value_that_the_cluster_never_had_takes_a_step_that_concerns_clients() {
         let steady = state_with_rotation(Value::Null, "2");
         for old_request in [Value::Null, "1".into(), "2".into()] {
-            assert_eq!(plan_step(&steady, old_request.clone(), false), (Value::Null, vec![]));
+            assert_eq!(plan_step(&steady, old_request.clone()), (Value::Null, vec![]));
             for phase in [ROTATION_PHASE_BOTH_CAS_TRUSTED, ROTATION_PHASE_CERTS_REISSUED] {
                 let waiting = rotating_state(phase, "client");
-                assert_eq!(plan_step(&waiting, old_request.clone(), false), (phase.into(), vec!["ca-rotation-waits"]));
-                assert!(plan_step(&waiting, Value::Unknown, false).0.is_unknown());
-                let of_peers = plan_step(&rotating_state(phase, "peer"), old_request.clone(), false);
+                assert_eq!(plan_step(&waiting, old_request.clone()), (phase.into(), vec!["ca-rotation-waits"]));
+                assert!(plan_step(&waiting, Value::Unknown).0.is_unknown());
+                let of_peers = plan_step(&rotating_state(phase, "peer"), old_request.clone());
                 assert!(of_peers.0 != phase.into() && of_peers.1 == ["authorities-replaced"], "{of_peers:?}");
             }
         }
     }
 
     #[test]
-    fn a_new_value_during_an_unfinished_step_is_refused_unless_the_plan_repairs() {
+    fn a_new_value_during_an_unfinished_step_takes_no_step() {
         for phase in [ROTATION_PHASE_TRUSTING_BOTH_CAS, ROTATION_PHASE_REISSUING_CERTS] {
-            let unfinished = rotating_state(phase, "client");
-            assert_eq!(plan_step(&unfinished, "3".into(), false).1, ["ca-rotation-step-unfinished"]);
-            for (request, recovers) in [("2", false), ("3", true)] {
-                assert_eq!(
-                    plan_step(&unfinished, request.into(), recovers),
-                    (phase.into(), vec!["authorities-replaced"])
-                );
+            for request in ["2", "3"] {
+                let planned = plan_step(&rotating_state(phase, "client"), request.into());
+                assert_eq!(planned, (phase.into(), vec!["authorities-replaced"]));
             }
-            let (mut planned, mut reported) = (unfinished.clone(), Diagnostics::new());
-            planned.set("tls", Value::object([("ca_rotation", "3".into())]));
-            planned.set("servers", Value::object([("d1", Value::Unknown)]));
-            plan_cas(&unfinished, &mut planned, &RotationContext::default(), &mut reported);
-            assert!(reported.iter().all(|one| one.code != Some("ca-rotation-step-unfinished")));
-            assert_eq!(planned.get("rotation").as_str(), Some(phase));
         }
     }
 

@@ -57,10 +57,7 @@ impl ClusterResource {
         let intent = self.decide_run_intent(prior_state, &request.planned, bootstrapped);
 
         let private = ClusterPrivateState::decode(&request.private);
-        let rotation = RotationContext {
-            earlier_requests: private.ca_rotation_requests.clone(),
-            recovers: matches!(intent, RecoverFromQuorumLoss | RollBackToSnapshot),
-        };
+        let rotation = RotationContext { earlier_requests: private.ca_rotation_requests.clone() };
         let (mut planned, mut value_diagnostics) =
             planned_attributes::plan_computed_attributes(prior_state, request.planned, config, &rotation, bootstrapped);
         if intent == AdoptExistingMembers {

@@ -35,9 +35,6 @@ pub(crate) enum ClusterRefusal<'a> {
     CertificateNamesDropped {
         names: Vec<&'a str>,
     },
-    CaRotationStepUnfinished {
-        step: u8,
-    },
     #[strum(serialize = "certificate-in-use")]
     RevokedCertificateInUse {
         cluster: &'a str,
@@ -153,14 +150,6 @@ impl From<ClusterRefusal<'_>> for Diagnostic {
                      etcd_cluster:\n\n  extra_names = {names:?}"
                 );
                 Diagnostic::error("The adoption would drop names from the members' certificates", detail).at(CLUSTER.tls())
-            }
-            ClusterRefusal::CaRotationStepUnfinished { step } => {
-                let detail = format!(
-                    "`tls.ca_rotation` has a new value, but not every server is known to have finished step {step} of the rotation. This step changed \
-                     nothing. Put the previous value back, and run `terraform apply`, which finishes the step. If a server is dead, remove it. Set the new \
-                     value when a plan warns that the rotation waits."
-                );
-                Diagnostic::error("The CA rotation can't take its next step yet", detail).at(CLUSTER.tls().ca_rotation())
             }
             ClusterRefusal::RevokedCertificateInUse {
                 cluster,
