@@ -161,6 +161,7 @@ fn warnings() {
                 attribute_path: &ca_path,
                 is_user_supplied: choice,
                 days_left: 20,
+                missing_step: None,
             },
         ]);
     }

@@ -172,6 +172,8 @@ pub(crate) enum SharedWarning<'a> {
         attribute_path: &'a Path,
         is_user_supplied: bool,
         days_left: i64,
+        /// The step that a rotation of this CA has yet to finish.
+        missing_step: Option<u8>,
     },
     #[strum(serialize = "authority-shared")]
     PeersAndClientsShareCa {
@@ -509,16 +511,26 @@ impl From<SharedWarning<'_>> for Diagnostic {
                 attribute_path,
                 is_user_supplied,
                 days_left,
+                missing_step,
             } => {
-                let advice = match is_user_supplied {
+                let first_step = match is_user_supplied {
                     true => format!(
                         "Put the certificate of a new CA into {attribute_path}. Append its private key to the key of the old CA, one PEM block after the other"
                     ),
                     false => "Set `tls.ca_rotation` to a new value".to_owned(),
                 };
+                let advice = match missing_step {
+                    Some(step) => format!(
+                        "Its rotation has yet to finish step {step} of 3. Run `terraform apply`. If the plan says that the rotation waits, first do \
+                         what that warning says."
+                    ),
+                    None => format!(
+                        "{first_step}, and apply. Apply twice more, each time with a new value in `tls.ca_rotation`. The first and the third apply \
+                         each do a rolling restart of the members."
+                    ),
+                };
                 let detail = format!(
-                    "The {peer_or_client} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {advice}, and apply. \
-                     Apply twice more, each time with a new value in `tls.ca_rotation`. The first and the third apply each do a rolling restart of the members."
+                    "The {peer_or_client} CA {subject} expires at {expiry}, in {days_left} days. All certificates that it signed expire with it. {advice}"
                 );
                 Diagnostic::warning(code, "A CA expires soon", detail).at(attribute_path.clone())
             }

@@ -49,14 +49,16 @@ fn tls_attribute_changes(prior: &Value, planned: &Value, attribute: Field<String
     prior.get(CLUSTER.tls()).get(attribute) != planned.get(CLUSTER.tls()).get(attribute)
 }
 
-/// Where the certificate of a CA comes from. Both may hold.
+/// Where the certificate of a CA comes from, and whether it is being replaced.
 #[derive(Clone, Copy)]
-struct CaOrigin {
-    is_user_supplied: bool,
-    is_used_by_cluster: bool,
+pub(crate) struct CaOrigin {
+    pub is_user_supplied: bool,
+    pub is_used_by_cluster: bool,
+    /// The step that a rotation of this CA has yet to finish.
+    pub missing_step: Option<u8>,
 }
 
-/// Checks one of the two CAs, and returns its certificates if they are known and readable.
+/// Checks one of the two CAs if it is new to the cluster, and returns its certificates if they are known and readable.
 fn check_ca(
     prior: &Value,
     planned: &Value,
@@ -85,11 +87,9 @@ fn check_ca(
     let origin = CaOrigin {
         is_user_supplied: configured_pem.as_str().is_some(),
         is_used_by_cluster: pem_in_state.map(normalize_whitespace) == Some(normalize_whitespace(pem)),
+        missing_step: None,
     };
-    let is_being_replaced = tls_attribute_changes(prior, planned, attribute)
-        || tls_attribute_changes(prior, planned, TLS.ca_rotation())
-        || !prior.get(CLUSTER.rotation()).is_null();
-    if origin.is_user_supplied || !is_being_replaced {
+    if !origin.is_used_by_cluster {
         diagnostics.append(check_ca_validity(kind, signer, origin, now, &path));
     }
     if origin.is_user_supplied && !origin.is_used_by_cluster && signer.is_ca && signer.not_after > now {
@@ -159,7 +159,7 @@ fn error_as_sentence(error: &CertificateError) -> String {
 }
 
 /// Checks that the certificate `ca` is a CA, has not expired and does not expire soon.
-fn check_ca_validity(
+pub(crate) fn check_ca_validity(
     kind: Field<CaModel>,
     ca: &CertificateInfo,
     origin: CaOrigin,
@@ -195,6 +195,7 @@ fn check_ca_validity(
             attribute_path,
             is_user_supplied: origin.is_user_supplied,
             days_left,
+            missing_step: origin.missing_step,
         })
         .into();
     }

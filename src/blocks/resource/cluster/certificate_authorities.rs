@@ -83,6 +83,7 @@ pub(super) fn plan_cas(prior: &Value, planned: &mut Value, context: &RotationCon
         planned.set(CLUSTER.rotation(), Value::Null);
     } else {
         diagnostics.append(plan_rotation(&prior, planned, &tls, context, now));
+        diagnostics.append(super::ca_expiry::check_cas_in_use(&prior, planned, now));
         diagnostics.extend(dropped_revocations_warning(&prior, planned));
     }
 }
