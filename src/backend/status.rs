@@ -25,6 +25,7 @@ use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::metrics::Metrics;
 use crate::etcd::scheduled_snapshots;
 use crate::etcd::scheduled_snapshots::copy_marks::REPORT_COPY_MARKS_FUNCTION;
+use crate::fleet::members::borrow_certificate;
 use crate::fleet::members::etcd_client::{BorrowedClientCertificate, EtcdClient};
 use crate::fleet::members::voter_majority::{VoterResponse, find_majority_response, is_voter_with_leader};
 use crate::fleet::members::{certificates, data_comparison};
@@ -223,7 +224,7 @@ pub(crate) async fn observe_status(
     if !(service.is_active() || (cluster.k3s.is_some() && service.is_starting())) {
         return observation;
     }
-    let Some(etcd_client) = client_of_server(connections, cluster, &mut observation.server_status) else {
+    let Some(etcd_client) = client_of_server(connections, cluster, &mut observation.server_status).await else {
         observation.etcd_status_error =
             Some("its client certificate is missing on the server, so the provider can't query the member".to_owned());
         return observation;
@@ -244,14 +245,14 @@ pub(crate) async fn observe_status(
 }
 
 /// A client with the certificate that the server has lent.
-fn client_of_server<'a>(
+async fn client_of_server<'a>(
     connections: &'a Connections,
     cluster: &'a AnyCluster,
     server: &mut ServerStatus,
 ) -> Option<EtcdClient<'a>> {
     let borrowed = server.borrowed_client_certificate.take();
     let Some(translation) = cluster.translation() else {
-        return EtcdClient::with_borrowed_certificate(connections, &cluster.model, &cluster.topology, borrowed);
+        return borrow_certificate::client_of_server(connections, &cluster.model, &cluster.topology, borrowed).await;
     };
     let BorrowedClientCertificate { certificate: cert_pem, key: key_pem } = borrowed?;
     let tls =

@@ -32,7 +32,7 @@ pub use parse::{
     CertificateInfo, are_all_expired, count_certificates, expiry_of_expired_by_purpose, parse, parse_all,
     share_a_certificate,
 };
-pub use revocation::{RevocationList, parse_revocation_entry};
+pub use revocation::{RevocationList, RevocationSettings, parse_revocation_entry};
 pub use serial::Serial;
 
 const CA_LIFETIME: Duration = Duration::days(3650);

@@ -365,6 +365,12 @@ impl Layout {
         self.etc_dir.join("revoked")
     }
 
+    /// The numbers in `tls.revoked` and `tls.unrevoked`, for deletes, whose copy of the cluster may be old. `root`, 0600.
+    #[must_use]
+    pub fn revocation_settings_file(&self) -> ServerPath {
+        self.etc_dir.join("revocation-settings")
+    }
+
     /// The path of the member's certificate revocation list.
     #[must_use]
     pub fn crl_file(&self) -> ServerPath {

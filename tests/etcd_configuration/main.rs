@@ -171,7 +171,8 @@ fn bootstrap_and_restart(version: &Version, binaries: &Path) {
         parse_revocation_entry(&pem).unwrap().remove(0)
     });
     let revoked = folder.join("revoked.crl");
-    std::fs::write(&revoked, RevocationList::new([configured].into(), &[deleted].into()).to_der().unwrap()).unwrap();
+    let list = RevocationList { configured: [configured].into(), deleted: [deleted].into() };
+    std::fs::write(&revoked, list.to_der().unwrap()).unwrap();
 
     let standing = MemberConfig {
         name: server.name.to_string(),

@@ -204,7 +204,7 @@ pub(crate) fn check_ca_validity(
 
 /// Reports a peer CA and a client CA that are the same, or of which one signed the other. Members trust every
 /// certificate of a bundle, and what those signed: Go treats an intermediate one as a root.
-fn check_cas_are_separate(
+pub(crate) fn check_cas_are_separate(
     peer_cas: &[CertificateInfo],
     client_cas: &[CertificateInfo],
     severity: Severity,

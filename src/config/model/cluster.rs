@@ -7,7 +7,7 @@ use crate::core::membership::leadership::LeaderPreference;
 use crate::core::topology::{
     ClusterName, Domain, PeerAddressError, Scheme, Server, Topology, TopologyError, raft_timing,
 };
-use crate::etcd::certificates::Serial;
+use crate::etcd::certificates::{ExpiringSerials, RevocationSettings, Serial};
 use crate::etcd::replaced_cluster::TokenDigest;
 use crate::etcd::snapshot::series::Series;
 
@@ -121,15 +121,18 @@ impl ClusterModel {
         self.tls.as_ref().and_then(|tls| tls.enabled).unwrap_or(true)
     }
 
-    /// The serial numbers of the certificates in `tls.revoked` that are not in `tls.unrevoked`.
-    pub fn revoked_serials(&self) -> BTreeSet<Serial> {
-        let entries = self.tls.iter().flat_map(|tls| tls.revoked.iter().flatten());
-        &serials_of_entries(entries.flatten().map(String::as_str)) - &self.unrevoked_serials()
+    pub fn revocation_settings(&self) -> RevocationSettings {
+        let serials = |list: &Option<Vec<Option<String>>>| {
+            serials_of_entries(list.iter().flatten().flatten().map(String::as_str))
+        };
+        let settings =
+            |tls: &TlsModel| RevocationSettings { revoked: serials(&tls.revoked), unrevoked: serials(&tls.unrevoked) };
+        self.tls.as_ref().map(settings).unwrap_or_default()
     }
 
-    pub fn unrevoked_serials(&self) -> BTreeSet<Serial> {
-        let entries = self.tls.iter().flat_map(|tls| tls.unrevoked.iter().flatten());
-        serials_of_entries(entries.flatten().map(String::as_str))
+    /// The numbers that the configuration alone revokes.
+    pub fn revoked_serials(&self) -> BTreeSet<Serial> {
+        self.revocation_settings().list(&ExpiringSerials::default()).configured
     }
 
     /// The cluster's server with this name.

@@ -60,6 +60,8 @@ pub enum PrivateFlag {
     CertificateRenewalDue,
     /// The member's last refresh could not observe its server.
     RefreshCouldNotObserveServer,
+    /// The member's delete was interrupted before a server had revoked its certificates.
+    DeleteLeftCertificatesValid,
     /// The last refresh found no ownership record for the `etcd_key`.
     KeyLacksRecord,
     /// The last refresh found the member's data on the root file system, and a disk for the other default data directory.
@@ -67,7 +69,7 @@ pub enum PrivateFlag {
 }
 
 impl PrivateFlag {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 21] = [
         Self::CreateStoppedBeforeVerification,
         Self::PlanCreatesResource,
         Self::PlanKeepsCluster,
@@ -86,6 +88,7 @@ impl PrivateFlag {
         Self::DeletePlanAllowedUnreachable,
         Self::CertificateRenewalDue,
         Self::RefreshCouldNotObserveServer,
+        Self::DeleteLeftCertificatesValid,
         Self::KeyLacksRecord,
         Self::DataIsBesideUnusedDisk,
     ];
@@ -112,6 +115,7 @@ impl PrivateFlag {
             Self::DeletePlanAllowedUnreachable => "allows-unreachable",
             Self::CertificateRenewalDue => "due",
             Self::RefreshCouldNotObserveServer => "unobserved",
+            Self::DeleteLeftCertificatesValid => "unrevoked",
             Self::KeyLacksRecord => "no-record",
             Self::DataIsBesideUnusedDisk => "unused-disk",
         }

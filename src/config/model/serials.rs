@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::etcd::certificates::{ExpiringSerials, Serial, parse_revocation_entry};
+use crate::config::schema::cluster::TLS;
+use crate::etcd::certificates::{ExpiringSerials, RevocationSettings, Serial, parse_revocation_entry};
 use crate::plugin::value::Value;
 
 /// The numbers in the entries of `tls.revoked` or `tls.unrevoked`. Validation refuses the unreadable ones.
@@ -13,6 +14,14 @@ pub fn serials_of_entries<'a>(entries: impl Iterator<Item = &'a str>) -> BTreeSe
 /// The numbers in the known entries of such a list.
 pub fn serials_of_list(list: &Value) -> BTreeSet<Serial> {
     serials_of_entries(list.as_list().unwrap_or_default().iter().filter_map(Value::as_str))
+}
+
+/// The known numbers in a cluster's `tls`.
+pub fn revocation_settings(tls: &Value) -> RevocationSettings {
+    RevocationSettings {
+        revoked: serials_of_list(tls.get(TLS.revoked())),
+        unrevoked: serials_of_list(tls.get(TLS.unrevoked())),
+    }
 }
 
 /// Reads `certificates_issued` or `revoked_certificates`.

@@ -16,8 +16,9 @@ attributes! {
         cluster: ClusterModel [required, nested(stored_cluster_argument_attributes())],
         /// The common name of the certificate's subject. If etcd's authentication (RBAC) is enabled, this is the
         /// client's user. Omit it for a client of etcd's HTTP gateway, such as Patroni: with authentication enabled,
-        /// the gateway refuses certificates that have a common name, and such a client logs in with a password.
-        common_name: String [requires_replace],
+        /// the gateway refuses certificates that have a common name, and such a client logs in with a password. A
+        /// change issues a new certificate, and revokes the old ones.
+        common_name: String,
         /// How long the certificate is valid, such as `720h`, from `1m` to `3650d`. Default: until its CA
         /// expires.
         lifetime: String [check(|value| CLIENT_CERT_LIFETIME_RANGE.check(value, "Invalid lifetime"))],
@@ -54,7 +55,7 @@ pub fn ephemeral_attributes() -> Vec<Attribute> {
     let lifetime_description = "How long the certificate is valid, such as `2h`, from `1m` to `3650d`. Default: `24h`.";
     vec![
         CERTIFICATE.cluster().attribute().nested(cluster_argument_attributes(|key| key.sensitive())),
-        Attribute { requires_replace: false, ..CERTIFICATE.common_name().attribute() },
+        CERTIFICATE.common_name().attribute(),
         CERTIFICATE.lifetime().attribute().describe(lifetime_description),
         CERTIFICATE.client_ca_private_key().attribute(),
         CERTIFICATE.certificate_pem().attribute(),

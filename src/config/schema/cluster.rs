@@ -168,7 +168,8 @@ attributes! {
         /// Certificates that no member accepts, besides those that deletes have revoked: each in PEM, or as its serial
         /// number in hexadecimal. A change causes a rolling restart, which ends open connections.
         pub revoked: Option<Vec<Option<String>>>,
-        /// Revoked certificates that the members accept again, in the same forms. No delete revokes them.
+        /// Revoked or deleted certificates that the members accept for as long as they are listed here, in the same
+        /// forms.
         pub unrevoked: Option<Vec<Option<String>>>,
         /// How long the members' certificates and `operator.crt` are valid, from `1h` to `3650d`. Only an apply renews
         /// them, so apply at least twice in that time. A change restarts no member. Default: until their CA expires.

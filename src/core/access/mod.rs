@@ -3,6 +3,7 @@
 //!
 //! Grants come before revocations, so a user never loses an access that is only expressed in a different way.
 
+pub mod certificate_names;
 pub mod key_ownership;
 pub mod prefix;
 mod range;

@@ -17,6 +17,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::deadline::ProgressClock;
 use super::pauses::PauseCounter;
+use crate::access::certificate_names::PlannedCertificateNames;
 
 pub use member_changes::{MemberChangesOfRun, RemovalInProgressGuard};
 pub use member_failures::MemberFailures;
@@ -42,6 +43,8 @@ pub struct ClusterSession {
     pub cluster_observations: ClusterObservationsOfRun,
     pub round_trip_measurements: RoundTripsAndLeaderPreference,
     pub once_per_run: OncePerRunTracker,
+    /// A client certificate lacks the cluster's token, so its session is found by its CA.
+    pub certificate_names: PlannedCertificateNames,
     pub progress: ProgressClock,
     pub pauses: PauseCounter,
 }
@@ -61,6 +64,7 @@ impl ClusterSession {
         self.member_failures.clear();
         self.cluster_observations.clear_except_bootstrapped();
         self.once_per_run.clear();
+        self.certificate_names.clear();
     }
 
     /// Waits in the queue of this process's calls. The holder of the returned guard may change the cluster's members.

@@ -38,7 +38,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Performs the steps of removing one member from its cluster and from its server.
 pub trait Backend: RemoveMember + ClusterServerScripts {
-    type ServerRemovalOutcome: Send;
+    type ServerRemovalOutcome: Send + Sync;
 
     /// Connects to the member's server. An unreachable server is not an error, since its member is removed from the
     /// cluster anyway.
@@ -61,6 +61,10 @@ pub trait Backend: RemoveMember + ClusterServerScripts {
         &self,
         decision: &LeaveDecision,
     ) -> impl Future<Output = Result<Self::ServerRemovalOutcome, Self::Error>> + Send;
+    /// Revokes the certificates of a member that has left its cluster. The backend reports a failure itself.
+    fn revoke_certificates(&self, _outcome: &Self::ServerRemovalOutcome) -> impl Future<Output = ()> + Send {
+        ready(())
+    }
     /// Turns the error of a failed disk into the outcome that the member's files stay. Returns any other error.
     fn leave_files_on_failed_disk(&self, error: Self::Error) -> Result<Self::ServerRemovalOutcome, Self::Error> {
         Err(error)
@@ -74,11 +78,16 @@ async fn remove_from_server<B: Backend>(
 ) -> Result<B::ServerRemovalOutcome, RemoveMemberError<B::Error>> {
     let has_left =
         matches!(decision, LeaveDecision::RemoveFromMemberListAndStop | LeaveDecision::StopAlreadyRemovedMember);
-    match backend.remove_from_server(decision).await {
+    let outcome = match backend.remove_from_server(decision).await {
         Err(error) if has_left => backend.leave_files_on_failed_disk(error),
         outcome => outcome,
+    };
+    let outcome = outcome.map_err(RemoveMemberError::StepFailed)?;
+    // This comes before the settling, which can take minutes, and which an interruption leaves to the next apply.
+    if has_left {
+        backend.revoke_certificates(&outcome).await;
     }
-    .map_err(RemoveMemberError::StepFailed)
+    Ok(outcome)
 }
 
 /// The member to remove, and what Terraform plans for it and for its cluster.

@@ -3,6 +3,7 @@
 //! key signs it, and a delete, which has no CA key, can extend it.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use rcgen::{
     BasicConstraints, CertificateRevocationListParams, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
@@ -12,7 +13,7 @@ use rustls_pki_types::PrivatePkcs8KeyDer;
 use time::macros::datetime;
 
 use super::parse::parse_certificate_blocks;
-use super::{CertificateError, Serial, base_certificate_params, generation_error};
+use super::{CertificateError, ExpiringSerials, Serial, base_certificate_params, generation_error};
 
 /// The most digits that a number of 64 bits has in hexadecimal. In decimal nearly all have more.
 const MAX_DIGITS_WITHOUT_LETTER: usize = 16;
@@ -61,6 +62,38 @@ fn serials_on_own_lines(text: &str) -> impl Iterator<Item = Serial> {
     outside.flat_map(str::lines).filter_map(|line| Serial::from_hex(line.trim().trim_start_matches("serial=")))
 }
 
+/// The numbers in `tls.revoked` and `tls.unrevoked`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RevocationSettings {
+    pub revoked: BTreeSet<Serial>,
+    pub unrevoked: BTreeSet<Serial>,
+}
+
+impl RevocationSettings {
+    /// The certificates that members refuse: those that deletes have `recorded` and `tls.revoked`, minus `tls.unrevoked`.
+    #[must_use]
+    pub fn list(&self, recorded: &ExpiringSerials) -> RevocationList {
+        RevocationList::new(&self.revoked - &self.unrevoked, &(&recorded.serials() - &self.unrevoked))
+    }
+
+    /// Reads what [`fmt::Display`] writes: a server's file. `None` if it is damaged.
+    #[must_use]
+    pub fn from_lines(text: &str) -> Option<Self> {
+        let serials = |key: &str| {
+            let line = text.lines().find_map(|line| line.trim().strip_prefix(key))?;
+            line.split_whitespace().map(Serial::from_hex).collect::<Option<BTreeSet<_>>>()
+        };
+        Some(Self { revoked: serials("revoked:")?, unrevoked: serials("unrevoked:")? })
+    }
+}
+
+impl fmt::Display for RevocationSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let words = |serials: &BTreeSet<Serial>| String::from_iter(serials.iter().map(|serial| format!(" {serial}")));
+        writeln!(f, "revoked:{}\nunrevoked:{}", words(&self.revoked), words(&self.unrevoked))
+    }
+}
+
 /// The numbers in a member's list, by why they are there. The list tells them apart by a reason code, since only a change
 /// of the configured ones restarts the member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,9 +105,18 @@ pub struct RevocationList {
 }
 
 impl RevocationList {
-    #[must_use]
-    pub fn new(configured: BTreeSet<Serial>, deleted: &BTreeSet<Serial>) -> Self {
+    fn new(configured: BTreeSet<Serial>, deleted: &BTreeSet<Serial>) -> Self {
         Self { deleted: deleted - &configured, configured }
+    }
+
+    #[must_use]
+    pub fn contains(&self, serial: &Serial) -> bool {
+        self.configured.contains(serial) || self.deleted.contains(serial)
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.configured.is_empty() && self.deleted.is_empty()
     }
 
     /// `None` if etcd could not read it either.
@@ -140,6 +182,27 @@ mod tests {
             ["1234567890123456", "serial=5577006791947779410", "55:77:00:67:91:94:77:79:41", "4d65822107fcfd52"]
         {
             assert!(parse_revocation_entry(hexadecimal).is_ok(), "{hexadecimal}");
+        }
+    }
+
+    #[test]
+    fn a_number_is_accepted_exactly_while_it_is_unrevoked() {
+        let recorded = ExpiringSerials::from_lines("a 2100-01-01T00:00:00Z\nb 2100-01-01T00:00:00Z");
+        let settings = |unrevoked| RevocationSettings { revoked: serials(&["c", "d"]), unrevoked: serials(unrevoked) };
+        assert_eq!(settings(&["a", "c"]).list(&recorded), RevocationList::new(serials(&["d"]), &serials(&["b"])));
+        assert!(serials(&["a", "b", "c", "d"]).iter().all(|serial| settings(&[]).list(&recorded).contains(serial)));
+    }
+
+    #[test]
+    fn empty_settings_differ_from_a_damaged_file() {
+        for settings in [
+            RevocationSettings::default(),
+            RevocationSettings { revoked: serials(&["a", "b"]), unrevoked: serials(&["c"]) },
+        ] {
+            assert_eq!(RevocationSettings::from_lines(&settings.to_string().replace('\n', "\r\n")), Some(settings));
+        }
+        for damaged in ["", "revoked: a\n", "revoked: x\nunrevoked:\n"] {
+            assert_eq!(RevocationSettings::from_lines(damaged), None, "{damaged:?}");
         }
     }
 

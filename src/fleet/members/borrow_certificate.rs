@@ -6,11 +6,37 @@ use anyhow::anyhow;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::etcd_client::{BorrowedClientCertificate, EtcdClient};
+use super::survey::CONNECT_TIMEOUT;
 use crate::config::model::cluster::ClusterModel;
+use crate::config::model::serials::{expiring_serials, revocation_settings};
+use crate::config::schema::cluster::CLUSTER;
 use crate::core::topology::Topology;
+use crate::etcd::certificates::parse;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::shell_fragments::REPORT_CLIENT_CERT_AND_KEY_FUNCTION;
 use crate::host::Script;
+use crate::plugin::value::Value;
+
+/// Keeps the certificates that a cluster's state knows to be revoked from being borrowed.
+pub fn note_revoked_certificates(connections: &Connections, cluster: &Value) {
+    let recorded = expiring_serials(cluster.get(CLUSTER.revoked_certificates()));
+    connections.revoked_in_process().note(revocation_settings(cluster.get(CLUSTER.tls())).list(&recorded));
+}
+
+/// Creates a client with the certificate that a server has lent. If that is revoked, as on a machine from an old image,
+/// it borrows another server's.
+pub async fn client_of_server<'a>(
+    connections: &'a Connections,
+    cluster: &'a ClusterModel,
+    topology: &'a Topology,
+    lent: Option<BorrowedClientCertificate>,
+) -> Option<EtcdClient<'a>> {
+    let certificate = lent.as_ref().and_then(|lent| parse(&lent.certificate).ok());
+    if certificate.is_some_and(|certificate| connections.revoked_in_process().contains(&certificate.serial)) {
+        return Box::pin(client_with_borrowed_certificate(connections, cluster, topology, CONNECT_TIMEOUT)).await.ok();
+    }
+    EtcdClient::with_borrowed_certificate(connections, cluster, topology, lent)
+}
 
 /// Creates a client for the cluster with the certificate of whichever server first provides a valid one.
 ///
@@ -35,7 +61,9 @@ pub async fn client_with_borrowed_certificate<'a>(
             let borrowing = borrow_from_server(connections, cluster, name, time_limit);
             let borrowed = tokio::time::timeout(time_limit, borrowing).await.unwrap_or_else(|_| timed_out())?;
             let etcd_client = EtcdClient::with_borrowed_certificate(connections, cluster, topology, Some(borrowed));
-            etcd_client.ok_or_else(|| anyhow!("the certificate on server {name} was not signed by the cluster's CA"))
+            etcd_client.ok_or_else(|| {
+                anyhow!("the certificate on server {name} is revoked, or was not signed by the cluster's CA")
+            })
         })
         .collect();
     let mut reasons = Vec::new();

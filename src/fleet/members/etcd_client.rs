@@ -202,7 +202,7 @@ impl<'a> EtcdClient<'a> {
         Some(Self::new(connections, cluster, topology, tls)).filter(|client| !client.has_revoked_certificate())
     }
 
-    /// Whether a delete of this process has revoked the client's certificate, so that it opens no further connection.
+    /// Whether this process knows that the client's certificate is revoked, so that it opens no further connection.
     pub fn has_revoked_certificate(&self) -> bool {
         let certificate = self.tls.as_ref().and_then(|tls| crate::etcd::certificates::parse(&tls.cert_pem).ok());
         certificate.is_some_and(|certificate| self.connections.revoked_in_process().contains(&certificate.serial))

@@ -100,8 +100,11 @@ pub(crate) trait DistributionRemovalSteps: Sync {
         host: &Host,
         decision: &LeaveDecision,
     ) -> impl Future<Output = Result<RemovalOutcome, RunError>> + Send;
-    /// The last step of a removal. It also runs if the server was not reached, or if its script failed.
+    /// Runs after the server's step, also if the server was not reached, or if its script failed.
     fn after_member_has_left(&self, _how: &LeaveDecision) -> impl Future<Output = ()> + Send {
+        async move {}
+    }
+    fn revoke_certificates(&self, _outcome: &RemovalOutcome) -> impl Future<Output = ()> + Send {
         async move {}
     }
 }
@@ -200,7 +203,7 @@ impl DeleteRequest {
 /// Terraform may delete these machines next. The cluster's update notices that by one attempt to connect, whereas an
 /// open connection would stay silent for three `keep_alive` intervals. Each delete queries all servers, so it also
 /// disconnects from those that other deletes have vacated.
-pub(crate) async fn disconnect_from_vacated_servers(connections: &Connections, cluster: &ClusterModel) {
+async fn disconnect_from_vacated_servers(connections: &Connections, cluster: &ClusterModel) {
     for name in connections.cluster_session(cluster.token()).member_changes.vacated_servers() {
         if let Some(server) = cluster.servers.get(&name) {
             connections.disconnect(server).await;
@@ -379,6 +382,10 @@ impl<S: DistributionRemovalSteps> Backend for RemovalBackend<'_, S> {
         }
         self.distribution_steps.after_member_has_left(decision).await;
         outcome
+    }
+
+    async fn revoke_certificates(&self, outcome: &RemovalOutcome) {
+        self.distribution_steps.revoke_certificates(outcome).await;
     }
 
     fn leave_files_on_failed_disk(&self, error: RemovalStepError) -> Result<RemovalOutcome, RemovalStepError> {

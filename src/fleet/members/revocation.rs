@@ -3,6 +3,7 @@
 //! A delete has only an old copy of its cluster. So it adds to what each server has, and a refresh of the cluster
 //! collects that for the servers that it missed.
 
+pub(crate) mod client_connections;
 pub(crate) mod files;
 pub(crate) mod warnings;
 
@@ -14,13 +15,13 @@ use crate::config::model::cluster::ClusterModel;
 use crate::config::model::serials::hcl_to_revoke;
 use crate::config::model::server::ServerModel;
 use crate::etcd::binary_version::BINARY_VERSION_FUNCTIONS;
-use crate::etcd::certificates::{ExpiringSerials, RevocationList, Serial, share_a_certificate};
+use crate::etcd::certificates::{ExpiringSerials, RevocationSettings, Serial, share_a_certificate};
 use crate::etcd::config::names_revocation_list;
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
-use crate::fleet::servers::revoked_in_process::{RevocationOnServer, RevocationsByServer};
+use crate::fleet::servers::revoked_in_process::{Revocation, RevocationBatch, RevocationOnServer};
 use crate::host::{FileToWrite, Host, RunError, Script, ScriptOutput, ShellFragment};
 use crate::plugin::diagnostics::{Diagnostic, Severity};
 use files::{ObservedRevocations, REVOCATION_FUNCTIONS};
@@ -38,13 +39,10 @@ pub(crate) struct RevocationTarget<'a> {
     pub servers: BTreeMap<String, ServerModel>,
     /// A server whose member trusts none of these belongs to another cluster.
     pub trusted_client_cas: &'a str,
+    /// `tls.unrevoked` by the caller's copy of the cluster. It counts only on a server that lacks its own settings.
     pub unrevoked: BTreeSet<Serial>,
-}
-
-/// What a delete has revoked, and where.
-pub(crate) struct Revocation {
-    pub serials: ExpiringSerials,
-    pub by_server: RevocationsByServer,
+    /// Whether all clients have to dial again, so that the revoked ones lose their open connections.
+    pub closes_connections: bool,
 }
 
 impl<'a> RevocationTarget<'a> {
@@ -59,43 +57,51 @@ impl<'a> RevocationTarget<'a> {
             layout,
             servers: cluster.servers.clone(),
             trusted_client_cas: cluster.certificate_authorities.as_ref()?.client.trusted_certificates_pem(),
-            unrevoked: cluster.unrevoked_serials(),
+            unrevoked: cluster.revocation_settings().unrevoked,
+            closes_connections: false,
         })
     }
 
     /// Adds the unexpired numbers to every server that has a member of the cluster. `None` if there is nothing to revoke.
     pub(crate) async fn revoke(&self, serials: ExpiringSerials) -> Option<Revocation> {
-        let serials = serials.without(&self.unrevoked).unexpired_at(clock::now());
+        let serials = serials.unexpired_at(clock::now());
         if serials.is_empty() {
             return None;
         }
-        let cluster = format!("{:?} {}", Vec::from_iter(self.servers.keys()), self.trusted_client_cas);
+        let batch = RevocationBatch {
+            servers: self.servers.keys().cloned().collect(),
+            trusted_client_cas: self.trusted_client_cas.to_owned(),
+            closes_connections: self.closes_connections,
+        };
         let in_process = self.connections.revoked_in_process();
-        in_process.add(&cluster, &serials);
+        in_process.add(&batch, &serials);
 
         let mut last_writes = in_process.turn.lock().await;
-        let has_own = |(written, _): &&(ExpiringSerials, _)| serials.serials().is_subset(&written.serials());
-        if let Some((_, by_server)) = last_writes.get(&cluster).filter(has_own) {
-            return Some(Revocation { serials, by_server: by_server.clone() });
+        if let Some(written) =
+            last_writes.get(&batch).filter(|written| serials.serials().is_subset(&written.serials.serials()))
+        {
+            return Some(Revocation { serials, ..written.clone() });
         }
-        let all = &in_process.add(&cluster, &serials);
+        let all = &in_process.add(&batch, &serials);
         let write = |_, host: Host| async move { self.revoke_on_server(&host, all).await };
-        let results = run_on_each_server(self.connections, &self.servers, CONNECT_TIMEOUT, write).await;
-        let by_server = RevocationsByServer::from_iter(results.into_iter().map(|(server, result)| {
-            (server, result.unwrap_or_else(|error| RevocationOnServer::NotWritten(error.to_string())))
-        }));
-        last_writes.insert(cluster, (all.clone(), by_server.clone()));
-        Some(Revocation { serials, by_server })
+        let mut written = Revocation { serials: all.clone(), ..Revocation::default() };
+        for (server, result) in run_on_each_server(self.connections, &self.servers, CONNECT_TIMEOUT, write).await {
+            let (effect, unrevoked) =
+                result.unwrap_or_else(|error| (RevocationOnServer::NotWritten(error.to_string()), [].into()));
+            written.by_server.insert(server, effect);
+            written.unrevoked.extend(unrevoked);
+        }
+        last_writes.insert(batch, written.clone());
+        Some(Revocation { serials, ..written })
     }
 
-    /// The numbers that deletes have left on the servers that respond.
-    pub(crate) async fn read_revoked(&self) -> ExpiringSerials {
+    /// The numbers that deletes have left on the servers. `None` if no server with a member of the cluster responds.
+    pub(crate) async fn read_revoked(&self) -> Option<ExpiringSerials> {
         let read = |_, host: Host| async move { self.observe(&host).await };
         let results = run_on_each_server(self.connections, &self.servers, CONNECT_TIMEOUT, read).await;
-        let outputs = results.into_values().flatten().flatten();
-        outputs.fold(ExpiringSerials::default(), |all, output| {
-            all.with(&ObservedRevocations::from_output(&output).serials)
-        })
+        let records =
+            results.into_values().flatten().flatten().map(|output| ObservedRevocations::from_output(&output).serials);
+        records.reduce(|all, record| all.with(&record))
     }
 
     /// `None` if the server has no member of this cluster.
@@ -107,30 +113,64 @@ impl<'a> RevocationTarget<'a> {
         Ok(has_member.then_some(output))
     }
 
-    async fn revoke_on_server(&self, host: &Host, serials: &ExpiringSerials) -> Result<RevocationOnServer, RunError> {
+    /// Also returns the numbers that the server accepts although they are revoked.
+    async fn revoke_on_server(
+        &self,
+        host: &Host,
+        added: &ExpiringSerials,
+    ) -> Result<(RevocationOnServer, BTreeSet<Serial>), RunError> {
+        let not_written = |reason: String| Ok((RevocationOnServer::NotWritten(reason), [].into()));
         for _ in 0..MAX_WRITE_ATTEMPTS {
-            let Some(output) = self.observe(host).await? else { return Ok(RevocationOnServer::NoMember) };
-            let sum = |key| output.value(key).unwrap_or_default();
+            let Some(output) = self.observe(host).await? else { return Ok((RevocationOnServer::NoMember, [].into())) };
             let observed = ObservedRevocations::from_output(&output);
-            let serials = observed.serials.with(serials).unexpired_at(clock::now());
-            let mut writes = vec![(files::serials_file(self.layout, &serials), sum("serials-sum"))];
-            // Only an apply knows `tls.revoked`, which a new list would need.
-            if let Some(list) = observed.list {
-                match RevocationList::new(list.configured, &serials.serials()).to_der() {
-                    Ok(der) => writes.push((self.list_file(der), sum("list-sum"))),
-                    Err(error) => return Ok(RevocationOnServer::NotWritten(error.to_string())),
+            let settings = self.settings_of_server(&output, &observed);
+            let recorded = observed.serials.with(added).unexpired_at(clock::now());
+            let mut writes = vec![files::serials_file(self.layout, &recorded)];
+            // A list that is missing or damaged is left to the member's apply.
+            if observed.list.is_some() {
+                match settings.list(&recorded).to_der() {
+                    Ok(der) => writes.push(self.list_file(der)),
+                    Err(error) => return not_written(error.to_string()),
                 }
             }
+            let sum = |key| output.value(key).unwrap_or_default();
+            let sums = [
+                (self.layout.revoked_serials_file(), sum("serials-sum")),
+                (self.layout.crl_file(), sum("list-sum")),
+                (self.layout.revocation_settings_file(), sum("settings-sum")),
+            ];
             let script = Script::new("revoking certificates")
                 .set("pki", self.layout.pki_dir().as_str())
                 .include(crate::host::PRIVILEGE_FUNCTIONS)
                 .line("only_roots \"$pki\" passable");
-            let written = host.run_checked(&files::write_unless_changed(script, self.layout, &writes)).await?;
+            let mut script = files::write_unless_changed(script, self.layout, &sums, &writes);
+            let effect = effect_on_member(&output);
+            if self.closes_connections
+                && effect == RevocationOnServer::Enforced
+                && !settings.list(added).deleted.is_empty()
+            {
+                script =
+                    client_connections::add_close_steps(script, output.multiline_value("config").unwrap_or_default());
+            }
+            let written = host.run_checked(&script).await?;
             if written.value("revocations-changed").is_none() {
-                return Ok(effect_on_member(&output));
+                let is_kept_open = client_connections::were_kept_open(&written);
+                return Ok((
+                    if is_kept_open { RevocationOnServer::KeepsConnections } else { effect },
+                    settings.unrevoked,
+                ));
             }
         }
-        Ok(RevocationOnServer::NotWritten("other runs keep changing its revocation list".to_owned()))
+        not_written("other runs keep changing its revocation list".to_owned())
+    }
+
+    /// The settings of the member's last apply. Without that file, what the list has from `tls.revoked` stays in it,
+    /// since the caller's copy may be older.
+    fn settings_of_server(&self, output: &ScriptOutput, observed: &ObservedRevocations) -> RevocationSettings {
+        output.multiline_value("settings").and_then(RevocationSettings::from_lines).unwrap_or_else(|| {
+            let revoked = observed.list.as_ref().map(|list| list.configured.clone()).unwrap_or_default();
+            RevocationSettings { unrevoked: &self.unrevoked - &revoked, revoked }
+        })
     }
 
     fn list_file(&self, der: Vec<u8>) -> FileToWrite {
@@ -158,7 +198,7 @@ fn ignores_list_with_http_urls(version: &str) -> bool {
 
 impl Revocation {
     /// Whether the numbers are on no server, although one may have a member.
-    fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         let mut with_member =
             self.by_server.values().filter(|effect| **effect != RevocationOnServer::NoMember).peekable();
         with_member.peek().is_some() && with_member.all(|effect| matches!(effect, RevocationOnServer::NotWritten(_)))
@@ -168,6 +208,9 @@ impl Revocation {
     fn reasons(&self) -> Vec<String> {
         let reason = |(server, effect): (&String, &RevocationOnServer)| match effect {
             RevocationOnServer::Enforced | RevocationOnServer::NoMember => None,
+            RevocationOnServer::KeepsConnections => Some(format!(
+                "- {server}: connections that are already open go on, since `ss` is missing or may not close them. Invoke the action `etcd_restart` to end them."
+            )),
             RevocationOnServer::AwaitsRestart => Some(format!(
                 "- {server}: its member runs without a revocation list. Run `terraform apply` while all servers are up, which restarts it with one."
             )),
@@ -194,7 +237,14 @@ impl Revocation {
                 RevocationWarning::NotRevoked { owner, reasons: errors.collect(), lines_for_tls, severity }.into(),
             );
         }
-        (!reasons.is_empty()).then(|| RevocationWarning::RevocationPending { owner, reasons }.into())
+        if !reasons.is_empty() {
+            let missed_server =
+                self.by_server.values().any(|effect| matches!(effect, RevocationOnServer::NotWritten(_)));
+            let lines_for_tls = hcl_to_revoke(&self.serials.serials()).filter(|_| missed_server);
+            return Some(RevocationWarning::RevocationPending { owner, reasons, lines_for_tls }.into());
+        }
+        let serials = &self.serials.serials() & &self.unrevoked;
+        (!serials.is_empty()).then(|| RevocationWarning::CertificateStaysUnrevoked { owner, serials }.into())
     }
 }
 
@@ -211,17 +261,20 @@ mod tests {
 
     #[test]
     fn a_revocation_is_lost_only_if_no_server_has_it_and_one_may_need_it() {
-        use RevocationOnServer::{AwaitsRestart, Enforced, NoMember, NotWritten};
+        use RevocationOnServer::{AwaitsRestart, Enforced, KeepsConnections, NoMember, NotWritten};
         let code = |effects: [RevocationOnServer; 2]| {
             let serials = ExpiringSerials::from_lines("a 2100-01-01T00:00:00Z");
             let by_server = ["a1", "b1"].map(str::to_owned).into_iter().zip(effects).collect();
-            Revocation { serials, by_server }
+            Revocation { serials, by_server, ..Revocation::default() }
                 .diagnostic("member c1", Severity::Warning)
                 .and_then(|warning| warning.code)
         };
         let away = || NotWritten("no route".to_owned());
         assert_eq!([[NoMember, NoMember], [Enforced, NoMember]].map(code), [None, None]);
-        assert_eq!([[Enforced, away()], [AwaitsRestart, NoMember]].map(code), [Some("revocation-pending"); 2]);
+        assert_eq!(
+            [[Enforced, away()], [AwaitsRestart, NoMember], [Enforced, KeepsConnections]].map(code),
+            [Some("revocation-pending"); 3]
+        );
         assert_eq!(code([NoMember, away()]), Some("not-revoked"));
     }
 }

@@ -1,15 +1,17 @@
-//! The certificates that the deletes of this process revoke.
+//! The certificates that this process revokes, or knows to be revoked.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use parking_lot::Mutex;
 
-use crate::etcd::certificates::{ExpiringSerials, Serial};
+use crate::etcd::certificates::{ExpiringSerials, RevocationList, Serial, share_a_certificate};
 
 /// What a revocation has achieved on one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RevocationOnServer {
     Enforced,
+    /// The member refuses new connections, and the open ones could not be closed.
+    KeepsConnections,
     /// The numbers are on the server, and its member does not run with a list.
     AwaitsRestart,
     /// The numbers are in the list, which this etcd ignores for gRPC.
@@ -19,29 +21,56 @@ pub enum RevocationOnServer {
     NotWritten(String),
 }
 
-pub type RevocationsByServer = BTreeMap<String, RevocationOnServer>;
+/// What a delete has revoked, and where.
+#[derive(Clone, Default)]
+pub struct Revocation {
+    pub serials: ExpiringSerials,
+    pub by_server: BTreeMap<String, RevocationOnServer>,
+    /// The numbers that any of the servers has in `tls.unrevoked`.
+    pub unrevoked: BTreeSet<Serial>,
+}
 
-/// The last write for each cluster, with the numbers that it had.
-pub type LastWrites = HashMap<String, (ExpiringSerials, RevocationsByServer)>;
+/// Deletes that can share one write. A cluster is known by its servers and its client CAs, since a client certificate
+/// lacks its token.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct RevocationBatch {
+    pub servers: Vec<String>,
+    pub trusted_client_cas: String,
+    pub closes_connections: bool,
+}
 
-/// A cluster is known by its servers' names and its client CAs, since a client certificate lacks its token.
 #[derive(Default)]
 pub struct RevokedInProcess {
-    serials_by_cluster: Mutex<HashMap<String, ExpiringSerials>>,
-    /// One delete writes at a time, for all that wait.
-    pub turn: tokio::sync::Mutex<LastWrites>,
+    serials_by_batch: Mutex<HashMap<RevocationBatch, ExpiringSerials>>,
+    revoked_earlier: Mutex<BTreeSet<Serial>>,
+    /// One delete writes at a time, for all that wait. It has the last write of each batch.
+    pub turn: tokio::sync::Mutex<HashMap<RevocationBatch, Revocation>>,
 }
 
 impl RevokedInProcess {
-    /// Adds to the cluster's numbers, and returns all of them.
-    pub fn add(&self, cluster: &str, serials: &ExpiringSerials) -> ExpiringSerials {
-        let mut by_cluster = self.serials_by_cluster.lock();
-        let all = by_cluster.entry(cluster.to_owned()).or_default();
+    /// Adds to the batch's numbers, and returns all of them.
+    pub fn add(&self, batch: &RevocationBatch, serials: &ExpiringSerials) -> ExpiringSerials {
+        let mut by_batch = self.serials_by_batch.lock();
+        let all = by_batch.entry(batch.clone()).or_default();
         *all = std::mem::take(all).with(serials);
         all.clone()
     }
 
+    /// What the deletes of this process have revoked in the cluster with these client CAs, whether or not a server took it.
+    pub fn of_cluster(&self, trusted_client_cas: &str) -> ExpiringSerials {
+        let by_batch = self.serials_by_batch.lock();
+        let own =
+            by_batch.iter().filter(|(batch, _)| share_a_certificate(&batch.trusted_client_cas, trusted_client_cas));
+        own.fold(ExpiringSerials::default(), |all, (_, serials)| all.with(serials))
+    }
+
+    /// Notes what a state or a server knows to be revoked, so that no login uses it.
+    pub fn note(&self, list: RevocationList) {
+        self.revoked_earlier.lock().extend(list.configured.into_iter().chain(list.deleted));
+    }
+
     pub fn contains(&self, serial: &Serial) -> bool {
-        self.serials_by_cluster.lock().values().any(|serials| serials.contains(serial))
+        self.revoked_earlier.lock().contains(serial)
+            || self.serials_by_batch.lock().values().any(|serials| serials.contains(serial))
     }
 }

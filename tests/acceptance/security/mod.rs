@@ -3,6 +3,7 @@
 pub(crate) mod access;
 mod attackers;
 pub(crate) mod certificates;
+mod deleted_clients;
 mod ephemeral;
 mod lockouts;
 mod revocation;

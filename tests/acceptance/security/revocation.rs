@@ -18,7 +18,7 @@ pub(super) fn client_hcl(name: &str, more: &str) -> String {
 }
 
 /// A certificate with its key.
-pub(super) struct Held(String);
+pub(super) struct Held(pub(super) String);
 
 impl Held {
     pub(super) fn of_client(terraform: &Terraform<'_>, name: &str) -> Result<Self> {
@@ -27,7 +27,7 @@ impl Held {
         Ok(Self(format!("{}{}", text("certificate_pem")?, text("private_key_pem")?)))
     }
 
-    fn of_operator(lab: &Lab, host: &str) -> Result<Self> {
+    pub(super) fn of_operator(lab: &Lab, host: &str) -> Result<Self> {
         run_on(lab, host, "cat /etc/etcd/main/pki/operator.crt /etc/etcd/main/pki/operator.key").map(Self)
     }
 
@@ -37,7 +37,7 @@ impl Held {
     }
 }
 
-fn assert_access(lab: &Lab, hosts: &[&str], accepted: &[&Held], refused: &[&Held]) -> Result<()> {
+pub(super) fn assert_access(lab: &Lab, hosts: &[&str], accepted: &[&Held], refused: &[&Held]) -> Result<()> {
     for host in hosts {
         for (index, held) in accepted.iter().enumerate() {
             ensure!(held.works_on(lab, host)?, "{host} refuses the accepted certificate {index}");
@@ -49,7 +49,7 @@ fn assert_access(lab: &Lab, hosts: &[&str], accepted: &[&Held], refused: &[&Held
     Ok(())
 }
 
-fn issued_serials(terraform: &Terraform<'_>, address: &str) -> Result<Vec<String>> {
+pub(super) fn issued_serials(terraform: &Terraform<'_>, address: &str) -> Result<Vec<String>> {
     let issued = terraform.attributes(address)?["certificates_issued"].take();
     Ok(issued.as_object().context("no record")?.keys().cloned().collect())
 }
@@ -75,7 +75,7 @@ fn what_was_removed_stays_refused_through_an_absence_a_rollback_and_a_replacemen
     lab.power_off("b2")?;
     terraform.checker.allow_degraded_on("revocation-pending");
     terraform.write_file("main.tf", &(remaining.render() + &stays))?;
-    terraform.run_with_codes("apply", &[])?.expect_warning("revocation-pending", &["b2"])?;
+    terraform.run_with_codes("apply", &[])?.expect_warning("revocation-pending", &["b2", &number])?;
     assert_access(&lab, &four[..3], &[&staying], &[&gone, &dead])?;
 
     lab.power_on("b2")?;
@@ -105,26 +105,6 @@ fn what_was_removed_stays_refused_through_an_absence_a_rollback_and_a_replacemen
         "a stopped member's peer certificate works"
     );
     assert_one_cluster(&lab, &four).map(drop)
-}
-
-#[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
-fn ten_certificates_are_deleted_at_once() -> Result<()> {
-    let hosts = ["a1", "b1"];
-    let lab = LabSpec::standard(&lab_prefix("revoke-ten")).only_hosts(&hosts).start()?;
-    let terraform = Terraform::new(&lab, "1.15")?;
-    let cluster = Configuration::new(&lab, &hosts, "3.4.23")?.render();
-    let names = Vec::from_iter((0..=10).map(|index| format!("c{index}")));
-    terraform.converge(&(cluster.clone() + &String::from_iter(names.iter().map(|name| client_hcl(name, "")))))?;
-    let held = names.iter().map(|name| Held::of_client(&terraform, name)).collect::<Result<Vec<_>>>()?;
-    let started = member_start_times(&lab, &hosts)?;
-
-    terraform.converge(&(cluster + &client_hcl("c0", "")))?;
-    assert_access(&lab, &hosts, &[&held[0]], &Vec::from_iter(&held[1..]))?;
-    ensure!(member_start_times(&lab, &hosts)? == started, "a member restarted");
-    let destroyed = terraform.run_with_codes("destroy", &[])?.expect_success()?;
-    ensure!(!destroyed.warning_codes.iter().any(|code| code.contains("revo")), "{destroyed}");
-    Ok(())
 }
 
 #[test]
@@ -160,10 +140,10 @@ fn only_a_delete_revokes_and_unrevoked_takes_it_back() -> Result<()> {
     apply(&cluster, &other, &["-replace=etcd_client_certificate.moved"])?
         .expect_warning("certificate-will-be-revoked", &[])?;
     let unrevoking = cluster.clone().with_cluster("tls", format!("{{ unrevoked = {numbers:?} }}"));
-    for cluster in [&unrevoking, &cluster] {
-        apply(cluster, &other, &[])?;
-        assert_access(&lab, &["a1"], &[&first, &second, &Held::of_client(&terraform, "moved")?], &[&third])?;
-    }
+    apply(&unrevoking, &other, &[])?;
+    assert_access(&lab, &["a1"], &[&first, &second, &Held::of_client(&terraform, "moved")?], &[&third])?;
+    apply(&cluster, &other, &[])?;
+    assert_access(&lab, &["a1"], &[&Held::of_client(&terraform, "moved")?], &[&first, &second, &third])?;
 
     // A certificate whose number a server lists is reissued.
     let listed = Held::of_client(&terraform, "moved")?;
@@ -183,7 +163,7 @@ fn only_a_delete_revokes_and_unrevoked_takes_it_back() -> Result<()> {
     for damage in ["rm pki/revoked.crl", ": >pki/revoked.crl", "rm revoked"] {
         run_on(&lab, "a1", &format!("cd /etc/etcd/main; {damage}"))?;
         apply(&cluster, &other, &[]).context(damage)?;
-        assert_access(&lab, &["a1"], &[&first], &[&third]).context(damage)?;
+        assert_access(&lab, &["a1"], &[&forgotten], &[&third]).context(damage)?;
     }
     run_on(&lab, "a1", "echo 1a 2020-01-01T00:00:00Z >>/etc/etcd/main/revoked")?;
     terraform.assert_empty_plan()?;
@@ -267,10 +247,9 @@ fn a_move_revokes_the_old_machines_certificates_and_none_that_a_server_shows() -
     assert_access(&lab, &hosts, &[&admin, &Held::of_operator(&lab, "a2")?], &[&original, &of_clone])
 }
 
-/// Follows the advice to store the clients' CA beside the key that decrypts the snapshots.
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn a_restore_with_the_stored_ca_keeps_the_clients_and_their_revocations() -> Result<()> {
+fn a_restore_onto_an_own_client_ca_warns_that_old_certificates_work() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("revoke-stored")).only_hosts(&["a1", "b1"]).start()?;
     let lost = Terraform::new(&lab, "1.15")?;
     let outputs = "output \"ca\" {\nvalue = etcd_cluster.main.certificate_authorities.client\nsensitive = true\n}
@@ -294,7 +273,9 @@ fn a_restore_with_the_stored_ca_keeps_the_clients_and_their_revocations() -> Res
         .with_provider("certificate_authorities", "{ main = { client_private_key = file(\"client.key\") } }");
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.write_file("client.key", ca["private_key"].as_str().context("no key")?)?;
-    terraform.converge(&restored.render())?;
+    terraform.write_config_and_init(&restored.render())?;
+    terraform.run_with_codes("apply", &[])?.expect_warning("old-certificates-stay-valid", &["Rotate the CAs"])?;
+    terraform.assert_empty_plan()?;
     ensure!(run_etcdctl(&lab, "b1", "get --print-value-only saved")? == "yes");
     assert_access(&lab, &["b1"], &[&staying], &[&gone])
 }

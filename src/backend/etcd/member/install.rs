@@ -183,7 +183,8 @@ impl MemberApplyContext<'_> {
         let Some(target) = RevocationTarget::for_cluster(self.connections, &member.cluster, layout) else {
             return false;
         };
-        let revoked = RevocationTarget { servers: member.other_servers(), ..target }.read_revoked().await;
+        let revoked =
+            RevocationTarget { servers: member.other_servers(), ..target }.read_revoked().await.unwrap_or_default();
         self.certificate_ledger.add_revoked(&revoked);
         !revoked.is_empty()
     }

@@ -1,6 +1,7 @@
 //! The steps of a member removal that are specific to `etcd_member`. [`crate::fleet::members::member_removal`] has the
 //! shared ones.
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -14,16 +15,19 @@ use crate::config::distribution_wording::Distribution;
 use crate::core::membership::leaving::LeaveDecision;
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::topology::Topology;
+use crate::etcd::certificates::{ExpiringSerials, Serial};
 use crate::etcd::layout::Layout;
 use crate::etcd::wal::HAS_WAL_FUNCTION;
 use crate::fleet::members::etcd_client::{BorrowedClientCertificate, EtcdClient};
 use crate::fleet::members::member_removal::{DistributionRemovalSteps, LeavingMember, MemberPresenceOnOtherServer};
 use crate::fleet::members::removal_outcome::{RemovalOutcome, RemovalStepError};
+use crate::fleet::members::revocation::RevocationTarget;
 use crate::fleet::members::stale_connections;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::mounts;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
+use crate::fleet::servers::revoked_in_process::Revocation;
 use crate::fleet::servers::warnings::{ServerFaultWarning, earlier_data_warning};
 use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
 use crate::fleet::shell_fragments::REPORT_REMOVED_DATA_FUNCTIONS;
@@ -40,6 +44,33 @@ pub(crate) struct MemberRemoval<'a> {
     pub has_left: OnceLock<()>,
     /// Set once the delete has taken this very member off its server.
     pub was_uninstalled: OnceLock<()>,
+    pub certificates: CertificatesToRevoke,
+    pub revocation: OnceLock<Revocation>,
+}
+
+/// The certificates of a member that is removed.
+#[derive(Default)]
+pub(crate) struct CertificatesToRevoke {
+    pub issued: ExpiringSerials,
+    /// With these, a member that may still run learns from its peers that it was removed.
+    pub for_peers: BTreeSet<Serial>,
+    /// Whether an earlier delete was interrupted in their revocation, after its step on the server.
+    pub were_left_by_earlier_delete: bool,
+}
+
+/// Revokes the numbers on the member's peers, and on its own server if it stays.
+pub(crate) async fn revoke(
+    connections: &Connections,
+    member: &MemberModel,
+    layout: &Layout,
+    serials: ExpiringSerials,
+    member_stays: bool,
+) -> Option<Revocation> {
+    let mut target = RevocationTarget::for_cluster(connections, &member.cluster, layout)?;
+    target.servers.retain(|name, _| member_stays || *name != member.server);
+    let revocation = Box::pin(target.revoke(serials)).await?;
+    connections.forget_shared_etcd_connections(member.cluster.token());
+    Some(revocation)
 }
 
 impl DistributionRemovalSteps for MemberRemoval<'_> {
@@ -116,6 +147,21 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
     async fn after_member_has_left(&self, decision: &LeaveDecision) {
         if matches!(decision, LeaveDecision::RemoveFromMemberListAndStop | LeaveDecision::StopAlreadyRemovedMember) {
             self.has_left.get_or_init(|| ());
+        }
+    }
+
+    async fn revoke_certificates(&self, outcome: &RemovalOutcome) {
+        let CertificatesToRevoke { issued, for_peers, were_left_by_earlier_delete } = &self.certificates;
+        let serials = match outcome {
+            // The delete fails, and the next one needs the member's certificate.
+            RemovalOutcome::FileDeletionBlockedByMounts(_) => return,
+            RemovalOutcome::Removed if self.was_uninstalled.get().is_some() || *were_left_by_earlier_delete => {
+                issued.clone()
+            }
+            _ => issued.clone().without(for_peers),
+        };
+        if let Some(revocation) = revoke(self.connections, self.member, self.layout, serials, false).await {
+            self.revocation.get_or_init(|| revocation);
         }
     }
 

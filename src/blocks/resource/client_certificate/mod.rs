@@ -1,6 +1,7 @@
 //! `etcd_client_certificate`: a client certificate whose private key is stored in the state. The ephemeral resource of
 //! the same name keeps the key out of the state, if Terraform supports it.
 
+mod names;
 mod revoke;
 pub(crate) mod warnings;
 
@@ -13,7 +14,7 @@ use crate::blocks::client_certificate::{issue, settings};
 use crate::blocks::ownership::cluster_destroy_notes::private_state_for_delete;
 use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::model::serials::{expiring_serials, expiring_serials_value};
+use crate::config::model::serials::{expiring_serials, expiring_serials_value, revocation_settings};
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
 use crate::config::schema::certificate::{CERTIFICATE, resource_attributes};
 use crate::etcd::certificates::{CertificateInfo, parse};
@@ -45,7 +46,7 @@ impl ClientCertificateResource {
         Self { connections }
     }
 
-    fn issue_if_due(&self, request: ApplyRequest) -> ApplyResponse {
+    async fn issue_if_due(&self, request: ApplyRequest) -> ApplyResponse {
         let may_issue = request.planned.get(CERTIFICATE.certificate_pem()).is_unknown();
         let is_due = is_issuance_due(&request.prior, &request.planned, clock::now())
             || may_be_revoked(&request.prior, &request.config);
@@ -56,16 +57,27 @@ impl ClientCertificateResource {
                 diagnostics: Diagnostics::new(),
             };
         }
-        match issue::issue(&self.connections, &request.config) {
-            Ok(certificate) => {
-                let mut state = certificate.set_computed_attributes(request.planned);
-                let issued = revoke::issued(&state).with(&revoke::issued(&request.prior));
-                state.set(CERTIFICATE.certificates_issued(), expiring_serials_value(&issued));
-                ApplyResponse { state, private: Vec::new(), diagnostics: Diagnostics::new() }
-            }
-            Err(error) => ApplyResponse { state: request.prior, private: Vec::new(), diagnostics: error.into() },
+        let ApplyRequest { prior, planned, config, private } = request;
+        let mut state = match issue::issue(&self.connections, &config) {
+            Ok(certificate) => certificate.set_computed_attributes(planned),
+            Err(error) => return ApplyResponse { state: prior, private: Vec::new(), diagnostics: error.into() },
+        };
+        let mut issued = revoke::issued(&state);
+        let mut diagnostics = Diagnostics::new();
+        if is_renamed(&prior, &state) {
+            let private = PrivateState::decode(&private);
+            diagnostics.extend(Box::pin(revoke::rename(&self.connections, &prior, &state, &private)).await);
+        } else {
+            issued = issued.with(&revoke::issued(&prior));
         }
+        state.set(CERTIFICATE.certificates_issued(), expiring_serials_value(&issued));
+        ApplyResponse { state: if diagnostics.has_errors() { prior } else { state }, private: Vec::new(), diagnostics }
     }
+}
+
+/// Whether an existing resource gets another `common_name`, or one that is not known yet.
+fn is_renamed(prior: &Value, planned: &Value) -> bool {
+    !prior.is_null() && prior.get(CERTIFICATE.common_name()) != planned.get(CERTIFICATE.common_name())
 }
 
 fn with_prior_certificate(prior: &Value, mut planned: Value) -> Value {
@@ -88,10 +100,12 @@ fn stored_certificate(state: &Value) -> Option<CertificateInfo> {
     parse(state.known(CERTIFICATE.certificate_pem())?).ok()
 }
 
-/// Whether a delete has revoked the certificate in `state`, or the cluster's revocations are not known yet.
+/// Whether a delete has revoked the certificate in `state`, or the cluster's revocations are not known yet. One in
+/// `tls.revoked` is not replaced, since its client may be meant to stay out.
 fn may_be_revoked(state: &Value, config: &Value) -> bool {
-    let revoked = config.get(CERTIFICATE.cluster().revoked_certificates());
-    revoked.is_unknown() || stored_certificate(state).is_some_and(|own| expiring_serials(revoked).contains(&own.serial))
+    let recorded = config.get(CERTIFICATE.cluster().revoked_certificates());
+    let list = revocation_settings(config.get(CERTIFICATE.cluster().tls())).list(&expiring_serials(recorded));
+    recorded.is_unknown() || stored_certificate(state).is_some_and(|own| list.deleted.contains(&own.serial))
 }
 
 /// How long before its expiry the certificate in `state` is due, by the arguments in `block`.
@@ -170,19 +184,26 @@ impl Resource for ClientCertificateResource {
         }
 
         let mut diagnostics = Diagnostics::from_iter(refusal);
-        if !prior.is_null() && prior.get(CERTIFICATE.common_name()) != planned.get(CERTIFICATE.common_name()) {
-            diagnostics.extend(revoke::plan_warning(prior));
+        diagnostics.extend(names::record_and_check(&self.connections, prior, &planned));
+        if is_renamed(prior, &planned) {
+            diagnostics.extend(revoke::plan_warning(prior, &planned));
         } else if !prior.is_null()
             && terraform_command::has_replace_option_for_client_certificate()
             && self.connections.cluster_session(self.name()).once_per_run.mark_reported_if_first_in_run("replace")
         {
             // A block does not know its address, and Terraform drops the warnings of the plan that shows a replacement.
             diagnostics.push(
-                Warning::CertificateWillBeRevoked { client: "each client in -replace", serials: Vec::new() }.into(),
+                Warning::CertificateWillBeRevoked {
+                    client: "each client in -replace",
+                    serials: Vec::new(),
+                    is_name_unknown: false,
+                }
+                .into(),
             );
         }
         // The delete of a replaced certificate gets the private state of the create.
-        let allows_unreachable = prior.is_null() && self.connections.allows_unreachable();
+        let allows_unreachable =
+            (prior.is_null() || is_renamed(prior, &planned)) && self.connections.allows_unreachable();
         let private = PrivateState::decode(&request.private)
             .with_flag_set_to(allows_unreachable, PrivateFlag::DeletePlanAllowedUnreachable);
         PlanResponse { planned, requires_replace: Vec::new(), private: private.encode(), diagnostics }
@@ -194,16 +215,17 @@ impl Resource for ClientCertificateResource {
             prior.get(CERTIFICATE.cluster()),
             PrivateState::decode(&private),
         );
-        let warning = revoke::plan_warning(prior).filter(|_| !terraform_command::is_whole_destroy());
-        (private.encode(), warning.into_iter().collect())
+        let warning = revoke::plan_warning(prior, &Value::Null).filter(|_| !terraform_command::is_whole_destroy());
+        let refusal = names::record_and_check(&self.connections, prior, &Value::Null);
+        (private.encode(), warning.into_iter().chain(refusal).collect())
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.issue_if_due(request)
+        self.issue_if_due(request).await
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.issue_if_due(request)
+        self.issue_if_due(request).await
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {

@@ -1,4 +1,4 @@
-//! The delete of a client certificate, and the warning of its plan.
+//! The revocation by the delete or the rename of a client certificate, and the warning of its plan.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use super::warnings::Warning;
 use crate::ambient::clock;
 use crate::blocks::ownership::cluster_destroy_notes::plan_destroys_cluster_of_name;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::model::serials::{expiring_serials, hcl_to_revoke, serials_of_list};
+use crate::config::model::serials::{expiring_serials, hcl_to_revoke, revocation_settings};
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::core::topology::ClusterName;
-use crate::etcd::certificates::ExpiringSerials;
+use crate::etcd::certificates::{ExpiringSerials, share_a_certificate};
 use crate::etcd::layout::Layout;
 use crate::fleet::members::revocation::RevocationTarget;
 use crate::fleet::members::revocation::warnings::RevocationWarning;
@@ -24,30 +24,65 @@ pub(super) fn issued(state: &Value) -> ExpiringSerials {
     current.with(&expiring_serials(state.get(CERTIFICATE.certificates_issued()))).unexpired_at(clock::now())
 }
 
-fn to_revoke(state: &Value) -> ExpiringSerials {
-    issued(state).without(&serials_of_list(state.get(CERTIFICATE.cluster().tls().unrevoked())))
-}
-
 fn client_name(state: &Value) -> String {
     state
         .known(CERTIFICATE.common_name())
         .map_or("a client without a name".to_owned(), |name| format!("the client {name:?}"))
 }
 
-pub(super) fn plan_warning(state: &Value) -> Option<Diagnostic> {
-    let serials = Vec::from_iter(to_revoke(state).texts().map(|(serial, _)| serial));
-    (!serials.is_empty()).then(|| Warning::CertificateWillBeRevoked { client: &client_name(state), serials }.into())
+/// `planned` is null for a delete.
+pub(super) fn plan_warning(state: &Value, planned: &Value) -> Option<Diagnostic> {
+    let issued = Some(issued(state)).filter(|issued| !issued.is_empty())?;
+    let client = &client_name(state);
+    if revocation_settings(state.get(CERTIFICATE.cluster().tls())).unrevoked.is_superset(&issued.serials()) {
+        return Some(RevocationWarning::CertificateStaysUnrevoked { owner: client, serials: issued.serials() }.into());
+    }
+    let serials = issued.texts().map(|(serial, _)| serial).collect();
+    let is_name_unknown = planned.get(CERTIFICATE.common_name()).is_unknown();
+    Some(Warning::CertificateWillBeRevoked { client, serials, is_name_unknown }.into())
 }
 
-/// Revokes the certificates. An error keeps the resource in the state.
-pub(super) async fn delete(connections: &Connections, state: &Value, private: &PrivateState) -> Option<Diagnostic> {
-    let serials = Some(to_revoke(state)).filter(|serials| !serials.is_empty())?;
-    let cluster = state.get(CERTIFICATE.cluster());
+fn trusted_client_cas(block: &Value) -> Option<&str> {
     let client_ca = CERTIFICATE.cluster().certificate_authorities().client();
+    block.known(client_ca.trusted()).or(block.known(client_ca.certificate()))
+}
+
+/// Revokes the certificates of a deleted resource. An error keeps it in the state.
+pub(super) async fn delete(connections: &Connections, state: &Value, private: &PrivateState) -> Option<Diagnostic> {
+    let cluster_goes = plan_destroys_cluster_of_name(state.get(CERTIFICATE.cluster()), private);
+    revoke(connections, state, private, cluster_goes).await
+}
+
+/// Revokes the certificates with the old name. An update runs after that of its cluster, so it takes the planned servers,
+/// unless the resource moves to another cluster. The old one may be gone then.
+pub(super) async fn rename(
+    connections: &Connections,
+    prior: &Value,
+    planned: &Value,
+    private: &PrivateState,
+) -> Option<Diagnostic> {
+    let cas = trusted_client_cas(prior).zip(trusted_client_cas(planned));
+    if !cas.is_some_and(|(old, new)| share_a_certificate(old, new)) {
+        let private = private.clone().with_flag(PrivateFlag::DeletePlanAllowedUnreachable);
+        return revoke(connections, prior, &private, false).await;
+    }
+    let mut state = prior.clone();
+    state.set(CERTIFICATE.cluster(), planned.get(CERTIFICATE.cluster()).clone());
+    revoke(connections, &state, private, false).await
+}
+
+async fn revoke(
+    connections: &Connections,
+    state: &Value,
+    private: &PrivateState,
+    cluster_goes: bool,
+) -> Option<Diagnostic> {
+    let serials = Some(issued(state)).filter(|serials| !serials.is_empty())?;
+    let cluster = state.get(CERTIFICATE.cluster());
     let name = state.known(CERTIFICATE.cluster().name()).and_then(|name| ClusterName::parse(name).ok());
     let layout = name.and_then(|name| Layout::new(&name, None).ok());
     let servers = from_value(state.get(CERTIFICATE.cluster().servers())).ok();
-    let cas = state.known(client_ca.trusted()).or(state.known(client_ca.certificate()));
+    let cas = trusted_client_cas(state);
     let (Some(layout), Some(servers), Some(trusted_client_cas)) =
         (layout, servers.filter(|servers: &BTreeMap<_, _>| !servers.is_empty()), cas)
     else {
@@ -59,13 +94,19 @@ pub(super) async fn delete(connections: &Connections, state: &Value, private: &P
         );
     };
 
-    let cluster_goes = plan_destroys_cluster_of_name(cluster, private);
     let may_miss_servers =
         cluster_goes || connections.allows_unreachable() || private.has_flag(PrivateFlag::DeletePlanAllowedUnreachable);
     if let Some(refusal) = unreachable::refuse_delete_if_unreachable(connections, cluster, may_miss_servers).await {
         return Some(refusal);
     }
-    let target = RevocationTarget { connections, layout: &layout, servers, trusted_client_cas, unrevoked: [].into() };
+    let target = RevocationTarget {
+        connections,
+        layout: &layout,
+        servers,
+        trusted_client_cas,
+        unrevoked: revocation_settings(state.get(CERTIFICATE.cluster().tls())).unrevoked,
+        closes_connections: !cluster_goes,
+    };
     // A destroy may fail halfway, and then the certificate must not work either.
     let revocation = target.revoke(serials).await.filter(|_| !cluster_goes)?;
     revocation.diagnostic(&client_name(state), if may_miss_servers { Severity::Warning } else { Severity::Error })

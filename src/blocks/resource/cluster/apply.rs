@@ -239,10 +239,17 @@ impl<'a> ClusterApply<'a> {
                     topology: &self.topology,
                     known_revision_of_old_cluster: old_revision,
                 };
-                let (record, diagnostics) = snapshot_rollback::run_rollback(&backend, recovery, file, &target).await;
+                let (record, mut diagnostics) =
+                    snapshot_rollback::run_rollback(&backend, recovery, file, &target).await;
                 let Some(record) = record else {
                     return (min_revision, diagnostics);
                 };
+                let lost_records = certificate_revocation::warn_if_records_are_lost(
+                    self.connections,
+                    &prior_cluster.cluster,
+                    &self.cluster,
+                );
+                diagnostics.extend(Box::pin(lost_records).await);
                 state.set(CLUSTER.founders(), vec![Value::from(record.restoring_server.as_str())]);
                 (record.new_cluster_start_revision(), diagnostics)
             }

@@ -10,7 +10,10 @@ use crate::backend::etcd::cluster::observation::{ServerObservation, ca_digests};
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::serials::{expiring_serials, revoked_certificates_value, serials_of_list};
 use crate::config::schema::cluster::{CLUSTER, TLS};
+use crate::core::topology::ClusterName;
 use crate::etcd::certificates::{Serial, parse_revocation_entry};
+use crate::etcd::layout::Layout;
+use crate::fleet::members::revocation::RevocationTarget;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -37,15 +40,9 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     errors.collect()
 }
 
-/// Plans `revoked_certificates`. Only a refresh adds to them.
+/// Plans `revoked_certificates`. Only a refresh changes them.
 pub(super) fn plan_revoked_certificates(prior: &Value, planned: &mut Value) {
-    let revoked = expiring_serials(prior.get(CLUSTER.revoked_certificates()));
-    let unrevoked = planned.get(CLUSTER.tls().unrevoked());
-    let value = match revoked.is_empty() || (unrevoked.is_wholly_known() && !planned.get(CLUSTER.tls()).is_unknown()) {
-        true => revoked_certificates_value(&revoked.without(&serials_of_list(unrevoked))),
-        false => Value::Unknown,
-    };
-    planned.set(CLUSTER.revoked_certificates(), value);
+    planned.set(CLUSTER.revoked_certificates(), prior.get(CLUSTER.revoked_certificates()).clone());
 }
 
 /// Adds to `revoked_certificates` what deletes have left on the servers that have a member of this cluster.
@@ -54,11 +51,20 @@ pub(super) fn refresh_revoked_certificates(state: &mut Value, servers: &[&Server
     let own_servers = servers.iter().filter(|server| !server.peer_and_client_ca_digests[1].is_disjoint(&cas));
     let revoked = expiring_serials(state.get(CLUSTER.revoked_certificates()));
     let revoked = own_servers.fold(revoked, |revoked, server| revoked.with(&server.revoked_serials));
-    let unrevoked = serials_of_list(state.get(CLUSTER.tls().unrevoked()));
-    state.set(
-        CLUSTER.revoked_certificates(),
-        revoked_certificates_value(&revoked.without(&unrevoked).unexpired_at(clock::now())),
-    );
+    state.set(CLUSTER.revoked_certificates(), revoked_certificates_value(&revoked.unexpired_at(clock::now())));
+}
+
+/// Warns after a rollback if none of its servers has had a member of the old cluster. The state learns the numbers of a
+/// delete only in the next run, and from those servers.
+pub(super) async fn warn_if_records_are_lost(
+    connections: &Connections,
+    old: &ClusterModel,
+    new: &ClusterModel,
+) -> Option<Diagnostic> {
+    let layout = Layout::new(&ClusterName::parse(&old.name).ok()?, None).ok()?;
+    let target =
+        RevocationTarget { servers: new.servers.clone(), ..RevocationTarget::for_cluster(connections, old, &layout)? };
+    target.read_revoked().await.is_none().then(|| Warning::OldCertificatesStayValid { is_restore: false }.into())
 }
 
 /// A warning if serial numbers leave `tls.revoked` in a plan that starts or continues a CA rotation.

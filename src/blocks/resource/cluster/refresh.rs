@@ -17,7 +17,7 @@ use crate::config::schema::cluster::{CLUSTER, MEMBER_ADDRESSES};
 use crate::core::topology::Topology;
 use crate::etcd::layout::unit_name;
 use crate::fleet::members::absent_members::{AbsentMembers, observe_absent_members};
-use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
+use crate::fleet::members::borrow_certificate::{client_with_borrowed_certificate, note_revoked_certificates};
 use crate::fleet::members::pre_adoption_service;
 use crate::fleet::servers::parallel::ResultsByServer;
 use crate::fleet::servers::unreachable::{self, UnobservedServer};
@@ -81,6 +81,7 @@ impl ClusterResource {
         if !private.servers_removed_by_updates.is_empty() {
             self.connections.cluster_session(cluster.token()).cluster_observations.record_member_was_removed();
         }
+        note_revoked_certificates(&self.connections, &state);
         let observations = self.observe_servers(cluster, topology, &state).await;
         let mut members = state.known(CLUSTER.members()).cloned().unwrap_or_default();
         let unwritten_servers = &private.servers_with_unwritten_peer_addresses;
@@ -96,6 +97,7 @@ impl ClusterResource {
         let data_warnings = self.record_member_data(cluster, &observations, private, &mut state).await;
         let reached_servers: Vec<&ServerObservation> = observations.values().flatten().collect();
         super::certificate_revocation::refresh_revoked_certificates(&mut state, &reached_servers);
+        note_revoked_certificates(&self.connections, &state);
         if !unfinished_rollback::detect(&self.connections, cluster.token(), &reached_servers) {
             diagnostics.append(data_warnings);
         }

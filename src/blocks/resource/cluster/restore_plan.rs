@@ -67,6 +67,9 @@ async fn plan_for_new_cluster(
     planned.set(CLUSTER.restored(), unknown_if(!restore.is_null()));
 
     let model = from_value::<RestoreModel>(&restore).ok()?;
+    if planned.known(CLUSTER.tls().client_ca_certificate()).is_some() {
+        diagnostics.push(Warning::OldCertificatesStayValid { is_restore: true }.into());
+    }
     if intent != RunIntent::RestoreFromSnapshot
         || !restore.is_wholly_known()
         || !stores.is_config_known_for(&model.snapshot_file)

@@ -23,6 +23,9 @@ pub(crate) enum Warning<'a> {
     RevocationDropped {
         serials: Vec<String>,
     },
+    OldCertificatesStayValid {
+        is_restore: bool,
+    },
     LeaderNetworkUnknown {
         network: &'a str,
     },
@@ -182,6 +185,24 @@ impl From<Warning<'_>> for Diagnostic {
                      the rotation has finished. The guide \"A server that was stolen\" has the steps."
                 );
                 Diagnostic::warning(code, "Revoked certificates would be accepted again", detail).at(CLUSTER.tls())
+            }
+            Warning::OldCertificatesStayValid { is_restore } => {
+                let (cause, rotation) = match is_restore {
+                    true => (
+                        "The restored cluster has your own client CA. If the lost cluster had it too, all certificates from that time work, even \
+                         the revoked ones, and no delete of this state revokes them.",
+                        "put a new CA into `tls.client_ca_certificate`",
+                    ),
+                    false => (
+                        "The rollback reached no server of the old cluster. Only those servers knew which certificates the last apply had \
+                         deleted, so such certificates work again.",
+                        "set `tls.ca_rotation` to a new value",
+                    ),
+                };
+                let detail = format!(
+                    "{cause} To end them, {rotation}, and take the three steps of \"Rotate the CAs\" in the guide \"TLS\"."
+                );
+                Diagnostic::warning(code, "Deleted client certificates may work again", detail).at(CLUSTER.tls())
             }
             Warning::ClusterWithoutTls => {
                 let detail = "Anyone who can reach the members' ports can read and change all data of the cluster. If a network of your own protects \

@@ -55,9 +55,9 @@ impl MemberResource {
                 let mut response = change.success_response(&context, &outcome, alarms);
                 let MemberApplyRequest { prior_state, planned_state, .. } = &change.request;
                 let left = issued_certificates::left_on_old_machine(prior_state, planned_state, &response.state);
-                response
-                    .diagnostics
-                    .extend(issued_certificates::revoke(&self.connections, &change.decoded_member, left, true).await);
+                response.diagnostics.extend(
+                    issued_certificates::revoke_old_machine(&self.connections, &change.decoded_member, left).await,
+                );
                 response
             }
             Err(error @ MemberApplyError::Interrupted { member_was_started: true }) => {
@@ -136,10 +136,15 @@ impl<'a> DecodedApplyRequest<'a> {
             download_password::insert_password_into_url(&mut binary.url, config.get(MEMBER.binary()));
         }
         let session = connections.cluster_session(decoded_member.member.cluster.token());
-        let certificate_ledger = CertificateLedger::new(
-            issued_certificates::serials_that_may_stay(&request.prior_state, planned),
-            expiring_serials(planned.get(MEMBER.revoked_certificates())),
-        );
+        let cluster = &decoded_member.member.cluster;
+        let mut revoked = expiring_serials(planned.get(MEMBER.revoked_certificates()));
+        // The deletes before a rollback may have found no server to take their numbers.
+        let is_new_to_cluster = request.prior_state.known(MEMBER.cluster().token()) != Some(cluster.token());
+        if let Some(cas) = cluster.certificate_authorities.as_ref().filter(|_| is_new_to_cluster) {
+            revoked = revoked.with(&connections.revoked_in_process().of_cluster(cas.client.trusted_certificates_pem()));
+        }
+        let certificate_ledger =
+            CertificateLedger::new(issued_certificates::serials_that_may_stay(&request.prior_state, planned), revoked);
         Ok(Self { request, decoded_member, certificate_ledger, deadline: Deadline::start(timeout, &session.progress) })
     }
 

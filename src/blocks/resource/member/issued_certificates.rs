@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ambient::clock;
-use crate::backend::etcd::member::DecodedMember;
+use crate::backend::etcd::member::{DecodedMember, removal};
 use crate::config::model::serials::{expiring_serials, expiring_serials_value};
 use crate::config::model::server::has_another_instance_id;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::etcd::certificates::{ExpiringSerials, Serial};
-use crate::fleet::members::revocation::RevocationTarget;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Severity};
 use crate::plugin::value::Value;
@@ -72,19 +71,14 @@ pub(super) fn left_on_old_machine(prior: &Value, planned: &Value, state: &Value)
     }
 }
 
-/// Revokes the numbers on the member's peers, and on its own server if it stays. Never fails.
-pub(super) async fn revoke(
+/// Revokes what the member's old machine had. Never fails.
+pub(super) async fn revoke_old_machine(
     connections: &Connections,
     DecodedMember { member, layout, .. }: &DecodedMember,
     serials: ExpiringSerials,
-    member_stays: bool,
 ) -> Option<Diagnostic> {
-    let mut target = RevocationTarget::for_cluster(connections, &member.cluster, layout)?;
-    target.servers.retain(|name, _| member_stays || *name != member.server);
-    let revocation = Box::pin(target.revoke(serials)).await?;
-    connections.forget_shared_etcd_connections(member.cluster.token());
-    let owner = if member_stays { "the old machine of server" } else { "the member on server" };
-    revocation.diagnostic(&format!("{owner} {}", member.server), Severity::Warning)
+    let revocation = removal::revoke(connections, member, layout, serials, true).await?;
+    revocation.diagnostic(&format!("the old machine of server {}", member.server), Severity::Warning)
 }
 
 #[cfg(test)]

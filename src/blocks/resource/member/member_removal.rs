@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use super::warnings::Warning;
 use super::{DecodedMember, MemberResource, decode_member, issued_certificates};
-use crate::backend::etcd::member::removal::MemberRemoval;
+use crate::backend::etcd::member::removal::{CertificatesToRevoke, MemberRemoval};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::serials::hcl_to_revoke;
 use crate::config::warnings;
 use crate::core::membership::leaving::{DeleteReason, PlannedClusterOutcome};
 use crate::etcd::manual_cleanup;
-use crate::fleet::members::member_removal::{DeleteRequest, disconnect_from_vacated_servers, unreached_quorum};
+use crate::fleet::members::member_removal::{DeleteRequest, unreached_quorum};
 use crate::fleet::members::observe_service::exclude_servers_of_other_clusters;
 use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
@@ -20,7 +20,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::mounts;
 use crate::fleet::servers::warnings::ServerFaultWarning;
 use crate::fleet::terraform_command;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::Value;
 
 /// Refuses the plan of a destroy whose deletes would be refused for unreachable servers.
@@ -34,7 +34,7 @@ impl MemberResource {
         &self,
         state: &Value,
         mut decoded: DecodedMember,
-        private: &PrivateState,
+        private: &mut PrivateState,
         planned_cluster_outcome: PlannedClusterOutcome,
         timeout: Duration,
     ) -> Diagnostics {
@@ -65,6 +65,12 @@ impl MemberResource {
             layout: &decoded.layout,
             has_left: OnceLock::new(),
             was_uninstalled: OnceLock::new(),
+            certificates: CertificatesToRevoke {
+                issued: issued_certificates::issued(state),
+                for_peers: issued_certificates::installed_for_peers(state),
+                were_left_by_earlier_delete: private.has_flag(PrivateFlag::DeleteLeftCertificatesValid),
+            },
+            revocation: OnceLock::new(),
         };
         let delete = DeleteRequest {
             reason,
@@ -74,18 +80,13 @@ impl MemberResource {
             timeout,
         };
         let mut diagnostics = delete.run(&steps, |outcome| removal_diagnostic(state, &steps, outcome)).await;
-        // After an error the next delete needs the member's certificate.
-        if steps.has_left.get().is_some() && !diagnostics.has_errors() {
-            let mut serials = issued_certificates::issued(state);
-            if steps.was_uninstalled.get().is_none() {
-                serials = serials.without(&issued_certificates::installed_for_peers(state));
-            }
-            let warning = issued_certificates::revoke(&self.connections, &decoded, serials, false).await;
-            diagnostics.extend(warning.filter(|_| !terraform_command::is_whole_destroy()));
-            // The revocation has connected to all servers again.
-            if reason == DeleteReason::PermanentRemoval {
-                disconnect_from_vacated_servers(&self.connections, &member.cluster).await;
-            }
+        if let Some(revocation) = steps.revocation.get().filter(|_| !terraform_command::is_whole_destroy()) {
+            // The error keeps the resource in the state, which alone has the numbers.
+            let is_interrupted = revocation.is_lost() && self.connections.is_stop_requested();
+            *private =
+                std::mem::take(private).with_flag_set_to(is_interrupted, PrivateFlag::DeleteLeftCertificatesValid);
+            let severity = if is_interrupted { Severity::Error } else { Severity::Warning };
+            diagnostics.extend(revocation.diagnostic(&format!("the member on server {}", member.server), severity));
         }
         diagnostics
     }

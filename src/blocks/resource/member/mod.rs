@@ -49,6 +49,7 @@ use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::timeouts;
 use crate::etcd::version::Version;
+use crate::fleet::members::borrow_certificate::note_revoked_certificates;
 use crate::fleet::members::removal_outcome::with_delete_timeout;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::planned_routes;
@@ -165,6 +166,7 @@ impl Resource for MemberResource {
         if let Some(token) = planned.known(MEMBER.cluster().token()) {
             self.connections.cluster_session(token).shared_plan_info.record_plan_keeps_cluster();
         }
+        note_revoked_certificates(&self.connections, request.config.get(MEMBER.cluster()));
         if !diagnostics.has_errors() {
             diagnostics.append(self.check_against_servers(&request.prior, &planned, &request.config).await);
         }
@@ -249,7 +251,7 @@ impl Resource for MemberResource {
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let timeout =
             timeouts::valid_timeout_or_default(&request.prior, MEMBER.timeouts().delete(), DEFAULT_DELETE_TIMEOUT);
-        let (cluster_outcome, private) = PrivateState::decode(&request.private).take_cluster_plan_flags();
+        let (cluster_outcome, mut private) = PrivateState::decode(&request.private).take_cluster_plan_flags();
         let replaced = private.has_flag(PrivateFlag::PlanCreatesResource);
         let state =
             planned_routes::with_working_routes(&self.connections, &request.prior, &private.planned_routes).await;
@@ -268,7 +270,7 @@ impl Resource for MemberResource {
             }
             Ok(decoded) => {
                 let server = decoded.member.server.clone();
-                let leave = Box::pin(self.leave_cluster(&state, decoded, &private, cluster_outcome, timeout));
+                let leave = Box::pin(self.leave_cluster(&state, decoded, &mut private, cluster_outcome, timeout));
                 with_delete_timeout(Distribution::Etcd, &server, timeout, leave).await
             }
             Err(diagnostics) => diagnostics,

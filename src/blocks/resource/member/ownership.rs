@@ -3,14 +3,14 @@
 use super::refusals::MemberBlockRefusal;
 use super::warnings::Warning;
 use super::{DecodedMember, MemberResource, REFRESH_TIMEOUT, drift, issued_certificates};
-use crate::backend::etcd::member::member_key_in_process;
+use crate::backend::etcd::member::{member_key_in_process, removal};
 use crate::blocks::ownership::terraform_objects::MemberResourceType;
 use crate::config::model::private_state::PrivateState;
 use crate::config::model::serials::hcl_to_revoke;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::Value;
 
 /// Describes `etcd_member` to the ownership code that it shares with `etcd_k3s_server`.
@@ -72,8 +72,15 @@ impl MemberResource {
                     server: name,
                     peer_serials_for_tls: hcl_to_revoke(&for_peers),
                 };
-                let revocation = issued_certificates::revoke(&self.connections, decoded, serials, false).await;
-                revocation.into_iter().chain([warning.into()]).collect()
+                // If no server takes the numbers, the new members of this apply do.
+                let revocation = removal::revoke(&self.connections, member, &decoded.layout, serials, false).await;
+                let revocation = revocation.filter(|revocation| !revocation.is_lost());
+                let owner = format!("the member on server {name}");
+                revocation
+                    .and_then(|revocation| revocation.diagnostic(&owner, Severity::Warning))
+                    .into_iter()
+                    .chain([warning.into()])
+                    .collect()
             }
         }
     }

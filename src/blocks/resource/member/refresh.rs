@@ -26,7 +26,7 @@ use crate::core::membership::settling::AFFECTED_MINOR;
 use crate::core::membership::terraform::object_id::is_superseded_by_newer_object;
 use crate::etcd::certificates::{ExpiringSerials, parse};
 use crate::etcd::version::Version;
-use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::borrow_certificate::client_of_server;
 use crate::fleet::members::preconnect::{self, PreconnectedQueryOutcome};
 use crate::fleet::members::warnings::MemberWarning;
 use crate::fleet::servers::warnings::ServerFaultWarning;
@@ -107,7 +107,8 @@ impl MemberResource {
         // A create would bootstrap the cluster again with that permit.
         let has_stale_permit = private.has_flag(PrivateFlag::MemberWasPartOfQuorum)
             && observed.permit.cluster_token.as_deref() == Some(decoded.member.cluster.token());
-        if observed.was_never_installed() && !has_stale_permit && !drift::awaits_adoption(&state, &observed) {
+        let must_stay = has_stale_permit || private.has_flag(PrivateFlag::DeleteLeftCertificatesValid);
+        if observed.was_never_installed() && !must_stay && !drift::awaits_adoption(&state, &observed) {
             // The state is about to lose its record of the member's certificates.
             let to_revoke = hcl_to_revoke(
                 &(&issued_certificates::issued(&state).serials() | &issued_certificates::installed(&state)),
@@ -146,12 +147,11 @@ impl MemberResource {
         state.set(MEMBER.drift(), drift::drift_to_attribute_value(detect_drift(decoded, observed, awaits_adoption)));
 
         let certificate = observed.borrowed_client_certificate.clone();
-        let Some(etcd_client) = EtcdClient::with_borrowed_certificate(
-            &self.connections,
-            &decoded.member.cluster,
-            &decoded.topology,
-            certificate,
-        ) else {
+        let cluster = &decoded.member.cluster;
+        self.connections.revoked_in_process().note(cluster.revocation_settings().list(&observed.revocations.serials));
+        let Some(etcd_client) =
+            Box::pin(client_of_server(&self.connections, cluster, &decoded.topology, certificate)).await
+        else {
             return Diagnostics::new();
         };
         let checks =

@@ -3,8 +3,9 @@
 use super::refusals::MemberBlockRefusal;
 use super::{issued_certificates, plan, restarts};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::model::serials::{expiring_serials, revoked_certificates_value, serials_of_list};
+use crate::config::model::serials::{expiring_serials, revocation_settings, revoked_certificates_value};
 use crate::config::schema::member::MEMBER;
+use crate::etcd::certificates::ExpiringSerials;
 use crate::etcd::config::names_revocation_list;
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::Diagnostic;
@@ -15,26 +16,22 @@ use crate::plugin::value::Value;
 pub(super) fn plan_revoked_certificates(prior: &Value, planned: &mut Value, config: &Value) -> Option<Diagnostic> {
     let of_cluster = config.get(MEMBER.cluster().revoked_certificates());
     let tls = config.get(MEMBER.cluster().tls());
-    let unrevoked = config.get(MEMBER.cluster().tls().unrevoked());
-    let all = expiring_serials(prior.get(MEMBER.revoked_certificates())).with(&expiring_serials(of_cluster));
-    let is_known = !config.get(MEMBER.cluster()).is_unknown()
-        && of_cluster.is_wholly_known()
-        && (all.is_empty() || (!tls.is_unknown() && unrevoked.is_wholly_known()));
-    let unrevoked = serials_of_list(unrevoked);
-    let revoked = all.without(&unrevoked);
+    let recorded = expiring_serials(prior.get(MEMBER.revoked_certificates())).with(&expiring_serials(of_cluster));
+    let is_record_known = !config.get(MEMBER.cluster()).is_unknown() && of_cluster.is_wholly_known();
     planned.set(
         MEMBER.revoked_certificates(),
-        if is_known { revoked_certificates_value(&revoked) } else { Value::Unknown },
+        if is_record_known { revoked_certificates_value(&recorded) } else { Value::Unknown },
     );
 
+    let list = revocation_settings(tls).list(&recorded);
     let installed = issued_certificates::installed(prior);
-    if !installed.is_empty() && (!is_known || installed.iter().any(|serial| revoked.contains(serial))) {
+    if !installed.is_empty() && (!is_record_known || !installed.is_disjoint(&list.deleted)) {
         planned.set(MEMBER.certificate_expiry(), Value::Unknown);
         planned.set(MEMBER.certificate_serials(), Value::Unknown);
     }
-    let has_configured = !serials_of_list(planned.get(MEMBER.cluster().tls().revoked())).is_subset(&unrevoked);
+    let is_unrevoked_known = !tls.is_unknown() && config.get(MEMBER.cluster().tls().unrevoked()).is_wholly_known();
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
-    (version.is_newer_than_known() && (has_configured || (is_known && !revoked.is_empty())))
+    (version.is_newer_than_known() && is_unrevoked_known && !list.is_empty())
         .then(|| MemberBlockRefusal::RevocationUnsupportedForVersion.into())
 }
 
@@ -46,7 +43,8 @@ pub(super) fn plan_list_option(prior: &Value, planned: &mut Value, config: &Valu
         return;
     }
     // The update of a server that is away can wait only if it restarts nothing.
-    let is_needed = planned.known(MEMBER.revoked_certificates()).is_some()
+    let recorded = expiring_serials(planned.get(MEMBER.revoked_certificates()));
+    let is_needed = !revocation_settings(planned.get(MEMBER.cluster().tls())).list(&recorded).deleted.is_empty()
         && !private.has_flag(PrivateFlag::RefreshCouldNotObserveServer);
     if !is_needed && restarts::plan_changes_nothing(prior, planned) {
         return;
@@ -60,8 +58,7 @@ pub(super) fn plan_list_option(prior: &Value, planned: &mut Value, config: &Valu
 
 /// Whether the update changes `tls.revoked`, and so restarts the member to end open connections.
 pub(super) fn changes_tls_revoked(prior: &Value, planned: &Value) -> bool {
-    let tls = MEMBER.cluster().tls();
     let serials =
-        |block: &Value| &serials_of_list(block.get(tls.revoked())) - &serials_of_list(block.get(tls.unrevoked()));
+        |block: &Value| revocation_settings(block.get(MEMBER.cluster().tls())).list(&ExpiringSerials::default());
     serials(prior) != serials(planned)
 }

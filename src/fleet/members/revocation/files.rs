@@ -1,10 +1,11 @@
-//! The two files of revocations on a server: the numbers that deletes have revoked, and the list that etcd reads.
+//! The files of revocations on a server: the numbers that deletes have recorded, the configured ones, and the list that
+//! etcd reads.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::etcd::certificates::{ExpiringSerials, RevocationList};
-use crate::etcd::layout::Layout;
+use crate::etcd::layout::{Layout, ServerPath};
 use crate::host::{FileToWrite, PRIVILEGE_FUNCTIONS, Script, ScriptOutput, ShellFragment};
 
 pub(crate) const REVOCATION_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("files.sh"), &[]);
@@ -32,16 +33,21 @@ pub(crate) fn serials_file(layout: &Layout, serials: &ExpiringSerials) -> FileTo
     FileToWrite::owned_by_root(layout.revoked_serials_file().to_string(), 0o600, serials.to_string())
 }
 
-/// Extends a script so that it writes the files under the lock, unless another run has changed one since it had the given
-/// SHA-256, which is empty for a missing file. The script then reports `revocations-changed`.
-pub(crate) fn write_unless_changed(mut script: Script, layout: &Layout, files: &[(FileToWrite, &str)]) -> Script {
+/// Extends a script so that it writes the files under the lock, unless another run has changed one of the paths in `sums`
+/// since it had that SHA-256, which is empty for a missing file. The script then reports `revocations-changed`.
+pub(crate) fn write_unless_changed(
+    mut script: Script,
+    layout: &Layout,
+    sums: &[(ServerPath, &str)],
+    files: &[FileToWrite],
+) -> Script {
     script = script.include(PRIVILEGE_FUNCTIONS).include(REVOCATION_FUNCTIONS);
     script = script.set("lock", format!("revoked-{}", layout.cluster())).line("(\nalone_on \"$lock\" 60");
-    for (file, sum) in files {
+    for (path, sum) in sums {
         script = script
-            .set("path", &file.path)
+            .set("path", path.as_str())
             .set("sum", sum)
             .line(r#"if [ "$(sum_if_there "$path")" != "$sum" ]; then tell revocations-changed yes; exit 0; fi"#);
     }
-    files.iter().fold(script, |script, (file, _)| script.write_file(file)).line(")")
+    files.iter().fold(script, Script::write_file).line(")")
 }

@@ -3,7 +3,9 @@ etc=/etc/etcd/$cluster
 # The sums come first, so that they can't vouch for contents that are older.
 tell serials-sum "$(sum_if_there "$etc/revoked")"
 tell list-sum "$(sum_if_there "$etc/pki/revoked.crl")"
+tell settings-sum "$(sum_if_there "$etc/revocation-settings")"
 tell_revocations "$etc"
+tell_file settings "$etc/revocation-settings"
 tell_pem client-ca "$etc/pki/client-ca.crt"
 tell_file config "$etc/etcd.yaml"
 if [ -f "$etc/restart-pending" ]; then tell restart-pending yes; fi

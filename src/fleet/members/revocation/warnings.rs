@@ -1,5 +1,8 @@
 //! The messages of a delete that revokes. `docs/guides/codes.md` lists their codes.
 
+use std::collections::BTreeSet;
+
+use crate::etcd::certificates::Serial;
 use crate::plugin::diagnostics::{Diagnostic, Severity};
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
@@ -9,6 +12,12 @@ pub(crate) enum RevocationWarning<'a> {
     RevocationPending {
         owner: &'a str,
         reasons: Vec<String>,
+        /// Set if a server did not get the numbers.
+        lines_for_tls: Option<String>,
+    },
+    CertificateStaysUnrevoked {
+        owner: &'a str,
+        serials: BTreeSet<Serial>,
     },
     NotRevoked {
         owner: &'a str,
@@ -22,9 +31,28 @@ impl From<RevocationWarning<'_>> for Diagnostic {
     fn from(warning: RevocationWarning<'_>) -> Self {
         let code: &'static str = (&warning).into();
         match warning {
-            RevocationWarning::RevocationPending { owner, reasons } => {
-                let detail = format!("They are revoked, but still work on these servers:\n\n{}", reasons.join("\n"));
+            RevocationWarning::RevocationPending { owner, reasons, lines_for_tls } => {
+                let if_lost = lines_for_tls.map(|lines| {
+                    format!("\n\nOnly the other servers know the numbers. If those fail before that apply, add this to `tls` of the cluster:{lines}")
+                });
+                let detail = format!(
+                    "They are revoked, but still work on these servers:\n\n{}{}",
+                    reasons.join("\n"),
+                    if_lost.unwrap_or_default().trim_end()
+                );
                 Diagnostic::warning(code, format!("The certificates of {owner} are not refused everywhere yet"), detail)
+            }
+            RevocationWarning::CertificateStaysUnrevoked { owner, serials } => {
+                let serials = Vec::from_iter(serials.iter().map(Serial::to_string)).join(", ");
+                let detail = format!(
+                    "`tls.unrevoked` of the cluster lists {serials}. The members accept such a certificate until you remove its number from that \
+                     list, and apply."
+                );
+                Diagnostic::warning(
+                    code,
+                    format!("A certificate of {owner} works until it leaves tls.unrevoked"),
+                    detail,
+                )
             }
             RevocationWarning::NotRevoked { owner, reasons, lines_for_tls, severity } => {
                 let detail = format!(

@@ -23,7 +23,7 @@ use crate::core::membership::member::file_access::{FileKind, ManagedFile};
 use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::{Domain, PeerAddressError, Topology};
 use crate::etcd::certificates::{
-    CertificateError, ETCD_ROOT_USER, ExpiringSerials, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, are_all_expired,
+    CertificateError, ETCD_ROOT_USER, LIFETIME_UNTIL_CA_EXPIRES, LeafRequest, RevocationList, are_all_expired,
     ca_suitability, parse, renewal_reason, share_a_certificate, was_issued_for_other_lifetime,
 };
 use crate::etcd::layout::Layout;
@@ -141,7 +141,7 @@ fn detect_certificate_drift(decoded: &DecodedMember, observed: &ObservedMemberSe
     else {
         return Drift::default();
     };
-    let revoked = observed.revocations.serials.clone().without(&member.cluster.unrevoked_serials());
+    let revoked = member.cluster.revocation_settings().list(&observed.revocations.serials);
     let mut drift = Drift::default();
     for (stem, certificate) in ca_file_stems_and_pems(cas) {
         let kind = match observed.certificate_pems_by_name.get(stem) {
@@ -287,7 +287,7 @@ impl DesiredLeafCertificate {
         };
         let serial = installed.as_ref().map(|installed| &installed.serial);
         let is_unrecorded = || serial.is_some_and(|serial| !ledger.knows(serial)) && signer().is_ok();
-        let revoked = ledger.revoked().with(&observed.revocations.serials).without(&member.cluster.unrevoked_serials());
+        let revoked = member.cluster.revocation_settings().list(&ledger.revoked().with(&observed.revocations.serials));
         // Without the old key, a rotation's first step leaves the renewal to its second.
         let is_rotating = ca.trusted_certificates_pem() != ca.certificate;
         let window =
@@ -334,7 +334,7 @@ impl DesiredLeafCertificate {
         layout: &Layout,
         ca: &CaModel,
         observed: &ObservedMemberServer,
-        revoked: &ExpiringSerials,
+        revoked: &RevocationList,
         window: Duration,
     ) -> Result<LeafState, CertificateError> {
         let issuer = parse(&ca.certificate)?;
@@ -351,7 +351,7 @@ impl DesiredLeafCertificate {
                 DriftEntry::with_detail(DriftKind::CertificateNeedsRenewal, "the file is not a valid certificate");
             return Ok(LeafState::Drifted(certificate_path, difference));
         };
-        if revoked.contains(&info.serial) {
+        if revoked.deleted.contains(&info.serial) {
             let difference = DriftEntry::with_detail(DriftKind::CertificateNeedsRenewal, "the certificate is revoked");
             return Ok(LeafState::Drifted(certificate_path, difference));
         }

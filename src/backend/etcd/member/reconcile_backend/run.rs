@@ -16,8 +16,8 @@ use crate::core::membership::data::damage::DataDamage;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::reconcile::member::{self, DesiredMemberOnServer, ReconcileMemberError};
 use crate::etcd::release::Arch;
+use crate::fleet::members::borrow_certificate::client_of_server;
 use crate::fleet::members::cluster_turn::ClusterTurnError;
-use crate::fleet::members::etcd_client::EtcdClient;
 use crate::host::Host;
 
 impl MemberApplyContext<'_> {
@@ -145,7 +145,7 @@ impl MemberApplyContext<'_> {
         let connections = self.connections;
         let cluster = &member.cluster;
         if let Some(etcd_client) =
-            EtcdClient::with_borrowed_certificate(connections, cluster, topology, observed.borrowed_client_certificate)
+            client_of_server(connections, cluster, topology, observed.borrowed_client_certificate).await
         {
             self.etcd_client.get_or_init(|| etcd_client);
         }
