@@ -377,6 +377,13 @@ impl Layout {
         self.pki_dir().join("revoked.crl")
     }
 
+    /// The client CA together with `tls.extra_client_cas`. Only etcd reads it: every other reader needs the cluster's own
+    /// CA alone.
+    #[must_use]
+    pub fn all_client_cas_file(&self) -> ServerPath {
+        self.pki_dir().join("all-client-cas.crt")
+    }
+
     #[must_use]
     pub fn peer_tls_files(&self) -> PeerTlsFiles {
         let pki = |name: &str| PathBuf::from(&self.pki_dir().join(name));

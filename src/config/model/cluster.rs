@@ -78,6 +78,12 @@ impl ClusterModel {
         parse_certificate_lifetime(self.tls.as_ref()?.certificate_lifetime.as_deref()?)
     }
 
+    /// The certificates in `tls.extra_client_cas`, in PEM that etcd can read.
+    pub fn extra_client_cas(&self) -> Vec<String> {
+        let pems = self.tls.iter().flat_map(|tls| tls.extra_client_cas.iter().flatten().flatten());
+        pems.map(|pem| crate::input::normalize_whitespace(pem)).collect()
+    }
+
     /// The additional DNS names and addresses in the certificates that members present to clients, in lowercase.
     pub fn extra_certificate_names(&self) -> Vec<String> {
         let names = self.tls.iter().flat_map(|tls| tls.extra_names.iter().flatten().flatten());

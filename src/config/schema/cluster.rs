@@ -161,6 +161,9 @@ attributes! {
         /// (`certificate_authorities`) or in the members (`client_ca_private_key_wo`). Removing it rotates to a new
         /// CA.
         pub client_ca_certificate: Option<String>,
+        /// Further CAs whose client certificates the members accept, one certificate in PEM for each entry. The provider
+        /// never needs their keys. A change causes a rolling restart. Default: none.
+        pub extra_client_cas: Option<Vec<Option<String>>>,
         /// Any string, such as a date. A value that the cluster has never had begins to rotate the CAs that the cluster
         /// created, or takes the next of a rotation's three steps. Null and earlier values do nothing. See the guide
         /// "TLS".

@@ -5,6 +5,7 @@ mod attackers;
 pub(crate) mod certificates;
 mod deleted_clients;
 mod ephemeral;
+mod extra_client_cas;
 mod lockouts;
 mod revocation;
 mod secrets;

@@ -11,6 +11,7 @@ mod certificate_revocation;
 mod default_data_dir;
 mod diagnostics;
 mod endpoints;
+mod extra_client_cas;
 mod failure_domains;
 mod import;
 mod outdated_state;
@@ -122,6 +123,7 @@ impl Resource for ClusterResource {
 
         diagnostics.extend(recovery::validate(config));
         diagnostics.append(certificate_revocation::validate(config));
+        diagnostics.append(extra_client_cas::validate(config));
         diagnostics
     }
 

@@ -194,11 +194,12 @@ fn plan_configuration(planned: &mut Value, topology: &Topology, diagnostics: &mu
     .map(|name| planned.get(name));
     let revoked = planned.get(MEMBER.cluster().tls().revoked());
     let unrevoked = planned.get(MEMBER.cluster().tls().unrevoked());
+    let extra_client_cas = planned.get(MEMBER.cluster().tls().extra_client_cas());
     let adopted_from = planned.get(MEMBER.cluster().adopted_from());
     if cluster_inputs
         .iter()
         .chain(&member_inputs)
-        .chain([&revoked, &unrevoked, &adopted_from])
+        .chain([&revoked, &unrevoked, &extra_client_cas, &adopted_from])
         .any(|value| !value.is_wholly_known())
     {
         planned.set(MEMBER.configuration(), Value::Unknown);

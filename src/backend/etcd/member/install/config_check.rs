@@ -16,7 +16,10 @@ impl MemberApplyContext<'_> {
     /// nothing that etcd could refuse.
     pub(super) fn needs_config_check(&self, start: StartMode) -> bool {
         let has_custom_trust = self.decoded.member.cluster.tls.as_ref().is_some_and(|tls| {
-            tls.peer_ca_certificate.is_some() || tls.client_ca_certificate.is_some() || tls.revoked.is_some()
+            tls.peer_ca_certificate.is_some()
+                || tls.client_ca_certificate.is_some()
+                || tls.extra_client_cas.is_some()
+                || tls.revoked.is_some()
         });
         match start {
             StartMode::KeepRunning => false,

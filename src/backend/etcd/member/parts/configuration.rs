@@ -141,6 +141,10 @@ fn config_for_normal_start(
     if let Some(metrics) = member.metrics {
         extra_options.insert(METRICS_URLS_OPTION.into(), format!("http://{}", metrics.listen_address(server)));
     }
+    let mut client_tls = layout.client_tls_files();
+    if !member.cluster.extra_client_cas().is_empty() {
+        client_tls.trusted_ca_file = PathBuf::from(&layout.all_client_cas_file());
+    }
     Ok(MemberConfig {
         name: name.to_string(),
         data_dir: layout.data_dir().into(),
@@ -159,7 +163,7 @@ fn config_for_normal_start(
         crl_file: revocations::needs_revocation_list(decoded, member.configuration.as_deref())
             .then(|| PathBuf::from(&layout.crl_file())),
         peer_tls: tls.then(|| layout.peer_tls_files()),
-        client_tls: tls.then(|| layout.client_tls_files()),
+        client_tls: tls.then_some(client_tls),
         heartbeat_interval_ms: member
             .cluster
             .heartbeat_interval

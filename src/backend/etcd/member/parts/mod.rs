@@ -5,6 +5,7 @@ mod bootstrap_config;
 pub(crate) mod certificates;
 pub(crate) mod configuration;
 mod etcd_binary;
+mod extra_client_cas;
 pub(crate) mod leader_timer;
 mod metrics;
 pub(crate) mod pre_adoption_service;
@@ -35,8 +36,10 @@ use crate::host::Script;
 /// All parts of a member, in the order of their writes, which decides what a power cut leaves. An apply first writes
 /// the [`PartDifferences::desired_files`] of all parts, and then runs the steps of each [`InstallStage`]. So the
 /// configuration and the guard are on the disk before the certificates, and a timer starts only after those.
-pub(super) const MEMBER_PARTS: [&dyn MemberPart; 13] = [
+pub(super) const MEMBER_PARTS: [&dyn MemberPart; 14] = [
     &etcd_binary::BinaryPart,
+    // The configuration names its file.
+    &extra_client_cas::ExtraClientCasPart,
     &configuration::ConfigurationPart,
     &service_unit::ServiceUnitPart,
     &bootstrap_config::BootstrapConfigPart,
