@@ -334,7 +334,7 @@ fn check_brackets_balanced(text: &str) -> Result<(), String> {
 
 #[test]
 fn the_guide_has_the_consent_sentence_of_a_recovery() {
-    let guide = read("docs/guides/disaster-recovery.md");
+    let guide = read("docs/guides/quorum-loss.md");
     let lost = ["b1", "c1"].map(str::to_owned).into();
     let words =
         terraform_provider_etcd::core::membership::data::loss_acknowledgement::required_recovery_acknowledgement(

@@ -55,10 +55,10 @@ impl Distribution {
         }
     }
 
-    /// A reference to the guide that explains how to recover data.
+    /// A reference to the guide that explains how to get renamed data back.
     pub fn recovery_guide_reference(self) -> &'static str {
         match self {
-            Self::Etcd => "the guide \"Disaster recovery\"",
+            Self::Etcd => "the guide \"Renamed data\"",
             Self::K3s => "the guide \"k3s operations\"",
         }
     }
@@ -85,7 +85,7 @@ impl Distribution {
     pub(crate) fn lost_servers_advice(self) -> &'static str {
         match self {
             Self::Etcd => {
-                "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"."
+                "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"Quorum loss\"."
             }
             Self::K3s => {
                 "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"k3s operations\"."

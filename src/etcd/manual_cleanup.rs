@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn the_guide_has_the_same_command() {
-        let guide = include_str!("../../docs/guides/disaster-recovery.md");
+        let guide = include_str!("../../docs/guides/restore.md");
         let command = cleanup_steps(&Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap()).join("; ");
         assert!(guide.replace("\\\n  ", "").replace('\n', "; ").contains(&command), "{command}");
     }

@@ -189,7 +189,7 @@ impl fmt::Display for RecoveryRefusal {
             ),
             RecoveryRefusal::SurvivorHasNoData => f.write_str(
                 "holds no member data, so the cluster can't be recovered from this server. Name a different server as the survivor. If no server holds \
-                 data, see \"Restore from a snapshot\" in the guide \"Disaster recovery\"",
+                 data, see \"Restore from a snapshot\" in the guide \"Restore\"",
             ),
             RecoveryRefusal::BelongsToOtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}. {RESTORED_MACHINES_ADVICE}"),
             RecoveryRefusal::MountPointInsideData(mount_point) => write!(f, "can't have its data renamed: {}", inner_mount::mount_inside_data_advice(mount_point)),

@@ -229,7 +229,7 @@ impl fmt::Display for Remedy {
                 }
                 f.write_str(
                     "If that `recovery` is still there from an earlier outage, it counts as done: remove it, run `terraform apply \
-                     -target='etcd_cluster.<name>'`, and add it again. See \"Recover from quorum loss\" in the guide \"Disaster recovery\".",
+                     -target='etcd_cluster.<name>'`, and add it again. See \"Recover from quorum loss\" in the guide \"Quorum loss\".",
                 )
             }
             Self::RestoreFromDatabaseFile { cluster, server, data_dir } => write!(

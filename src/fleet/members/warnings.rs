@@ -17,7 +17,7 @@ use crate::plugin::diagnostics::Diagnostic;
 
 /// The advice for a Terraform state that is older than its cluster.
 pub(crate) const OUTDATED_STATE_ADVICE: &str = "Use the newest state and configuration. If that state is lost, import the cluster into an empty state: see \"A \
-    state that is older than the cluster\" in the guide \"Disaster recovery\".";
+    state that is older than the cluster\" in the guide \"Outdated state\".";
 
 #[derive(strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "kebab-case")]

@@ -133,7 +133,7 @@ pub(crate) fn recover_moved_aside_data(lab: &Lab, terraform: &Terraform<'_>, bas
     ensure!(run_etcdctl(lab, "a1", "get kept")?.trim().is_empty());
     terraform.destroy()?;
 
-    let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/disaster-recovery.md"))?;
+    let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides/renamed-data.md"))?;
     let section = guide.split("## Recover data that was moved aside").nth(1).context("no section")?;
     let commands =
         section.split("```shell\n").nth(1).and_then(|rest| rest.split("```").next()).context("no commands")?;

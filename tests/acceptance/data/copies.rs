@@ -127,7 +127,7 @@ fn a_running_copy_is_reported_without_a_quorum() -> Result<()> {
     let (text, code) = flat_output_and_exit_code(&terraform, &["plan", "-detailed-exitcode"])?;
     ensure!(code == 2, "the plan shows nothing to do: {text}");
     let warning = "The member on server b1 has damaged or wrong data";
-    assert_contains_all(&text, &[warning, "is a copy of the data of a1", "Disaster recovery"])?;
+    assert_contains_all(&text, &[warning, "is a copy of the data of a1", "Recover from quorum loss"])?;
     let (text, code) = flat_output_and_exit_code(&terraform, &["apply", "-auto-approve"])?;
     ensure!(code == 1, "{text}");
     assert_contains_all(&text, &["Member b1 was not changed", "is a copy of the data of a1"])

@@ -8,7 +8,6 @@ use crate::harness::observe::{run_etcdctl, run_on};
 use crate::lab_prefix;
 use crate::usage::production::{module_work_dir, readme_usage_hcl};
 
-const GUIDE_PATH: &str = "docs/guides/disaster-recovery.md";
 const EXAMPLE_FILE: &str = "main-20260131T235959Z-r4711-3fa9c2d1.db";
 const APPLICATION_HCL: &str = r#"
 variable "password" { ephemeral = true }
@@ -53,7 +52,7 @@ fn deleted_keys_come_back_from_history_or_by_a_rollback_that_can_be_undone() -> 
     let original = contents()?;
 
     app("del --prefix /app/")?;
-    let mut history = PageSection::of_page(GUIDE_PATH, "Get deleted keys back")?;
+    let mut history = PageSection::of_page("docs/guides/deleted-keys.md", "Get deleted keys back")?;
     let changes = terraform.run_shell_with_ssh(&history.next_block("shell")?)?;
     let (mistake, _) = changes.lines().find_map(|line| line.split_once(" deleted ")).context(changes.clone())?;
     let before = (mistake.parse::<u64>()? - 1).to_string();
@@ -61,7 +60,7 @@ fn deleted_keys_come_back_from_history_or_by_a_rollback_that_can_be_undone() -> 
     history.assert_all_blocks_used()?;
     ensure!(contents()? == original);
 
-    let mut rollback = PageSection::of_page(GUIDE_PATH, "Roll back to a snapshot")?;
+    let mut rollback = PageSection::of_page("docs/guides/rollback.md", "Roll back to a snapshot")?;
     let file = run_on(&lab, "a1", "ls /var/lib/etcd-snapshots/main | tail -n 1")?;
     app("del --prefix /app/")?;
     terraform.run_shell_with_ssh(&rollback.next_block("shell")?.replace(EXAMPLE_FILE, file.trim()))?;
@@ -89,7 +88,7 @@ fn deleted_keys_come_back_from_history_or_by_a_rollback_that_can_be_undone() -> 
     ensure!(contents()? == original);
 
     let aside = run_on(&lab, "a1", "mkdir /root/main; ls -d /var/lib/etcd-members/main/member.before-*")?;
-    let mut replay = PageSection::of_page(GUIDE_PATH, "Recover data that was moved aside")?;
+    let mut replay = PageSection::of_page("docs/guides/renamed-data.md", "Recover data that was moved aside")?;
     replay.next_block("console")?;
     let commands = replay
         .next_block("shell")?
@@ -100,7 +99,9 @@ fn deleted_keys_come_back_from_history_or_by_a_rollback_that_can_be_undone() -> 
         .replace("/usr/local/lib/etcd", "/opt/etcd");
     run_on(&lab, "a1", &format!("set -eu\n{commands}grep -q /app/last /root/main.db"))?;
 
-    terraform.run_shell_with_ssh(&PageSection::of_page(GUIDE_PATH, "Undo a rollback")?.next_block("shell")?)?;
+    terraform.run_shell_with_ssh(
+        &PageSection::of_page("docs/guides/rollback.md", "Undo a rollback")?.next_block("shell")?,
+    )?;
     roll_back_to("undo.db")?;
     ensure!(contents()? == latest);
     app("put /app/next write").map(drop)

@@ -244,7 +244,7 @@ fn restore_by_guide(lab: &Lab, newest: &str, before: &str, desired: &dyn Fn(&str
 
 /// The guide's command that removes a server's old member, and renames any remaining data.
 fn guide_cleanup_command() -> Result<String> {
-    let guide = include_str!("../../../docs/guides/disaster-recovery.md");
+    let guide = include_str!("../../../docs/guides/restore.md");
     Ok(format!("sudo sh <<'END'\n{}\nEND", crate::messages::advice::text_between(guide, "sudo sh <<'END'\n", "\nEND")?))
 }
 

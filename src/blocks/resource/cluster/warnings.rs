@@ -289,7 +289,7 @@ impl From<Warning<'_>> for Diagnostic {
             }
             Warning::RestoreHasNoEffect { cluster_data_is_lost: false } => {
                 let detail = "The cluster is already bootstrapped, and keeps its current data. `restore` takes effect only when a cluster is \
-                    created. To replace the data with a snapshot, see \"Roll back to a snapshot\" in the guide \"Disaster recovery\".";
+                    created. To replace the data with a snapshot, see \"Roll back to a snapshot\" in the guide \"Rollback\".";
                 Diagnostic::warning(code, "Nothing is restored", detail).at(CLUSTER.restore())
             }
             Warning::PreflightFindings { cluster, messages, codes } => {
@@ -372,7 +372,7 @@ impl From<Warning<'_>> for Diagnostic {
                     "{subject} a quorum of the old cluster. If they come back, they stop themselves only once they reach the new cluster. \
                      Until then they accept writes from your clients, which the new cluster never gets. Delete those machines, or run this \
                      as root on each of them before clients can reach it:\n\n  {}\n\nIf you can do neither, rotate the CAs after the recovery \
-                     (`tls.ca_rotation`). See \"Shut the old members out\" in the guide \"Disaster recovery\".",
+                     (`tls.ca_rotation`). See \"Shut the old members out\" in the guide \"Quorum loss\".",
                     crate::host::manual_commands::stop_and_disable_on_any_init_system(&[format!("etcd-{cluster}")])
                 );
                 Diagnostic::warning(code, "The old machines could form a second cluster", detail)

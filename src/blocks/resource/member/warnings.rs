@@ -478,7 +478,7 @@ impl From<Warning<'_>> for Diagnostic {
                 let detail = format!(
                     "The bucket has snapshots of another cluster with this name, such as {snapshot_file}. Nothing was restored from them, and this \
                      cluster deletes none of them. If you meant to restore, run `terraform destroy`, set `restore` of the etcd_cluster, and apply \
-                     again. See \"Restore from a bucket\" in the guide \"Disaster recovery\"."
+                     again. See \"Restore from a bucket\" in the guide \"All servers are lost\"."
                 );
                 Diagnostic::warning(code, format!("Cluster {cluster} was bootstrapped empty"), detail)
                     .at(MEMBER.snapshots().s3())

@@ -241,8 +241,8 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::NoClusterToJoin => write!(f,
                 "this server has neither member data nor a one-time bootstrap permit. No other member that responds has a leader, so there is no cluster to \
                  join. Bootstrapping the cluster again could lose data. If the old machines still exist, put their addresses back. Bring the other members back, and apply again. {declare} If most members have \
-                 permanently lost their data, recover from a member that still has its data. See \"Recover from quorum loss\" in the guide \"Disaster \
-                 recovery\"",
+                 permanently lost their data, recover from a member that still has its data. See \"Recover from quorum loss\" in the guide \
+                 \"Quorum loss\"",
             ),
             MemberRefusal::AllDataLost => write!(
                 f,
@@ -253,7 +253,7 @@ impl fmt::Display for MemberRefusal {
                 f,
                 "the member's data is gone, so the old member has to be removed from the cluster before this server can join again. Without the old \
                  member, {healthy_other_voters} of {other_voters} voting members would be healthy, and {} are needed for a quorum. Bring the other members back, and apply \
-                 again. {declare} If their data is permanently lost too, see \"Recover from quorum loss\" in the guide \"Disaster recovery\"",
+                 again. {declare} If their data is permanently lost too, see \"Recover from quorum loss\" in the guide \"Quorum loss\"",
                 quorum(*other_voters)
             ),
             MemberRefusal::TooFewHealthyToAddMember { voters, healthy_voters } => write!(

@@ -81,7 +81,7 @@ fn the_data_that_a_destroy_keeps_is_restored_with_its_access_control() -> Result
     let before = contents_in_etcd(&lab)?;
     terraform.destroy()?;
 
-    let mut guide = PageSection::of_page("docs/guides/disaster-recovery.md", "Recover data that was moved aside")?;
+    let mut guide = PageSection::of_page("docs/guides/renamed-data.md", "Recover data that was moved aside")?;
     guide.next_block("console")?;
     let commands = guide.next_block("shell")?.replace("20260101T000000Z", "*");
     run_on(&lab, "a1", &commands.replace("/usr/local/lib/etcd/3.7.3", &format!("/opt/etcd/{ETCD_VERSION}")))?;
