@@ -20,26 +20,28 @@ attributes! {
     pub struct ProviderModel as PROVIDER {
         /// The SSH settings that the provider uses to connect to the servers.
         ssh: SshConfig [nested(provider_ssh_attributes())],
-        /// Whether a refresh or a delete continues if no server of a cluster can be reached, as after the loss of all
-        /// machines, and whether a plan continues if a server refuses the login. By default both fail, since the
-        /// provider would know nothing about the cluster or that server. Environment: `ETCD_ALLOW_UNREACHABLE`.
-        /// Default: false.
+        /// Whether a run continues when no server of a cluster can be reached, or when a server refuses the login. Set
+        /// it for one run only: see
+        /// [Servers That Can't Be Reached](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/index.md#servers-that-cant-be-reached).
+        /// Environment: `ETCD_ALLOW_UNREACHABLE`. Default: false.
         allow_unreachable: bool,
-        /// The codes of warnings that a plan shows only if it changes their cause: `layout-critical-network`,
-        /// `layout-even-voters`, `layout-few-relays`, `even-servers`, `network-names-similar`, `key-shared`,
-        /// `snapshot-not-copied`, `old-copies-not-deleted`,
-        /// `version-vulnerable`, `version-newer-than-known` and `without-tls`. An adoption that is refused with `adoption-opens-ports` or
-        /// `certificate-names-dropped` goes ahead if its code is here. `etcd_cluster_status` is not affected.
+        /// The codes of warnings that you accept. A plan shows such a warning only if the plan changes its cause. You
+        /// can list `layout-critical-network`, `layout-even-voters`, `layout-few-relays`, `even-servers`,
+        /// `network-names-similar`, `key-shared`, `snapshot-not-copied`, `old-copies-not-deleted`,
+        /// `version-vulnerable`, `version-newer-than-known` and `without-tls`. Listing the error `adoption-opens-ports`
+        /// or `certificate-names-dropped` lets a refused adoption go ahead. `etcd_cluster_status` ignores this list.
+        /// Default: none.
         accepted_warnings: BTreeSet<String> [check(super::accepted_warnings::check)],
-        /// The private keys of your own CAs, by cluster name. The CA certificates go into `tls` of the `etcd_cluster`:
-        /// see [TLS](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/tls.md#your-own-cas).
-        /// Terraform never stores provider configurations.
+        /// The private keys of
+        /// [your own CAs](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/tls.md#your-own-cas),
+        /// by cluster name. They are never in the state. Put the CAs' certificates into `tls` of the `etcd_cluster`.
         certificate_authorities: BTreeMap<String, CaKeysModel>,
-        /// The S3 settings that the provider uses for snapshots whose paths begin with `s3://`: see
-        /// [Backups](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/backups.md#from-terraform).
+        /// How the provider reaches
+        /// [snapshots in a bucket](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/backups.md#from-terraform),
+        /// whose paths begin with `s3://`.
         s3: S3Model,
-        /// Private keys for age encryption, one per line. A `restore` from an encrypted snapshot needs them, and so
-        /// does a rollback to one. Environment: `ETCD_AGE_IDENTITY`.
+        /// The private age keys that decrypt a snapshot for a restore or a rollback, one per line. Environment:
+        /// `ETCD_AGE_IDENTITY`.
         age_identity: String [sensitive],
     }
 

@@ -19,8 +19,8 @@ use crate::plugin::value::Value;
 attributes! {
     /// The attributes that only `etcd_disarm_alarms` has.
     struct Arguments as DISARM {
-        /// Whether `CORRUPT` is disarmed too. Set it only after you have replaced the member whose data differed or, if
-        /// the alarm names no member, found the correct one. Default: false.
+        /// Whether to disarm `CORRUPT` too. Set it only after you have replaced the member whose data differed. If the
+        /// alarm names no member, first find out which member has the correct data. Default: false.
         corrupt: bool,
     }
 }

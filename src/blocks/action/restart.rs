@@ -47,12 +47,11 @@ const DEFAULT_TIMEOUT_WITH_REBOOTS: Duration = Duration::from_secs(3600);
 attributes! {
     /// The attributes that only `etcd_restart` has.
     struct Arguments as RESTART {
-        /// Whether to reboot each machine instead of restarting only etcd. The action waits for a new boot ID, and for
-        /// a member that stays healthy for ten seconds, before it reboots the next machine. `timeout` then defaults to
-        /// `1h`.
+        /// Whether to reboot each machine instead of restarting only etcd. The next machine reboots once the member has
+        /// been healthy again for ten seconds. With `reboot`, the default `timeout` is `1h`. Default: false.
         reboot: bool,
-        /// Whether to also reboot machines that run k3s, a member of a different cluster, or this Terraform process.
-        /// The action does not protect the quorum or the workloads of those services.
+        /// Whether the action may reboot machines that also run k3s, a member of another cluster, or Terraform itself.
+        /// The action doesn't protect their quorum or their workloads. Default: false.
         allow_shared_machines: bool,
     }
 }

@@ -32,12 +32,12 @@ attributes! {
         directory: String [required, nullable, check(check_directory)],
         /// The name of the cluster that the snapshots were taken from.
         cluster_name: String [required, nullable],
-        /// Lists only the snapshots of the cluster with this `snapshot_series`. `none` selects the names without a
-        /// series. Default: all.
+        /// Lists only the snapshots of the cluster with this `snapshot_series`, the eight hexadecimal digits that end
+        /// each file name. `none` selects the files without such digits. Default: all.
         series: String [check(check_series)],
         /// Up to 1000 snapshots, newest first.
         snapshots: Vec<StoredSnapshot> [computed],
-        /// The snapshot to restore. Null if there is none, or if `snapshots` are those of several clusters.
+        /// The snapshot to restore. Null if there is none, or if the listed snapshots come from several clusters.
         newest: StoredSnapshot [computed],
     }
 

@@ -26,8 +26,8 @@ attributes! {
             K3S_CLUSTER.name().described_input_schema("The name of the cluster.").required(),
             K3S_CLUSTER.servers().described_input_schema("The servers of the cluster, by name.").required(),
         ])],
-        /// The server that the kubeconfig is read from, and that `kubectl` connects to. Either
-        /// `etcd_k3s_server.<name>.id`, which is unknown until k3s is installed, or a key of the cluster's `servers`.
+        /// The server that the kubeconfig comes from and points to. Pass `etcd_k3s_server.<name>.id` to wait until k3s
+        /// is installed there. A key of the cluster's `servers` works too.
         server: String [required],
         /// The URL of the API server in the kubeconfig.
         url: String [computed],

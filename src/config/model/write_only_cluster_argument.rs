@@ -10,8 +10,8 @@ attributes! {
     /// The computed attributes that accompany a write-only `cluster` argument.
     pub struct ClusterArgumentCompanions as REFERENCE {
         /// A
-        /// [summary of the write-only `cluster`](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/how-it-works.md#what-a-member-shows-of-its-cluster)
-        /// that plans can show.
+        /// [digest of the cluster](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/how-it-works.md#what-a-member-shows-of-its-cluster),
+        /// which plans show in place of the write-only `cluster`.
         cluster_revision: String [computed, use_state_for_unknown],
         /// Internal. Null after a refresh.
         cluster_carried_over: String [computed, sensitive, verbatim],

@@ -15,8 +15,7 @@ use crate::plugin::value::Value;
 attributes! {
     /// The attributes of `etcd_auth`. Users and roles have these attributes too.
     pub struct AuthModel as AUTH {
-        /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this
-        /// block.
+        /// The cluster: `etcd_cluster.<name>`. This block doesn't store the cluster's private keys.
         cluster: ClusterModel [required, nested(cluster_argument_for_api_access()), narrowed_by(keep_what_reaches_cluster)],
         /// The cluster's name.
         id: String [computed, use_state_for_unknown],
@@ -27,10 +26,10 @@ attributes! {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the user. A client whose certificate has this common name logs in as this user.
         name: String [required, requires_replace, check(check_name)],
-        /// The names of the user's roles. The role `root` allows everything.
+        /// The names of the user's roles. The role `root` allows everything. Default: none.
         roles: BTreeSet<String> [check(check_role_names)],
-        /// The user's password, for clients that have no certificate with the user's name. Never stored. Without a
-        /// password, the user can log in only with such a certificate. Requires `password_wo_version`.
+        /// The user's password, which is never stored. Requires `password_wo_version`. Default: no password, so the
+        /// user can log in only with a certificate whose common name is the user's name.
         password_wo: String [sensitive, write_only, check(check_password_not_empty)],
         /// The version of `password_wo`. Increment it to set a new password.
         password_wo_version: i64,
@@ -43,7 +42,7 @@ attributes! {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
         /// The name of the role.
         name: String [required, requires_replace, check(check_name)],
-        /// The permissions of the role. All other access is denied.
+        /// The permissions of the role. All other access is denied. Default: none.
         permissions: BTreeSet<PermissionModel>,
         /// The ID of the role: `<cluster>/<name>`.
         id: String [computed, use_state_for_unknown],
@@ -55,11 +54,10 @@ attributes! {
         /// The name of the key. Keys that begin with `terraform-provider-etcd/` are reserved for the provider.
         key: String [required, requires_replace, check(check_key_name)],
         /// The key's value, which plans and the state show. Set one of `value`, `value_base64`, `value_wo` and
-        /// `value_base64_wo`. If etcd has bytes that can't be a Terraform string, a refresh sets `value` to null and
-        /// fills `value_base64`.
+        /// `value_base64_wo`.
         value: String,
-        /// The key's value in base64, for arbitrary bytes. Null while `value` is set. Sensitive, since a refresh may
-        /// move a secret from `value` to this attribute.
+        /// The key's value in base64, for binary data. A refresh also puts the value here if etcd holds something that
+        /// isn't text. Null while `value` is set.
         value_base64: String [optional_computed, sensitive, check(check_base64)],
         /// The key's value, for secrets. Never stored. Requires `value_wo_version`.
         value_wo: String [sensitive, write_only],
@@ -76,15 +74,15 @@ attributes! {
     /// The attributes of `etcd_key_prefix`.
     pub struct KeyPrefixModel as KEY_PREFIX {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
-        /// The text that begins each key, such as `/config/app/`. No separator is added. A change writes the new keys
-        /// before it deletes the old keys.
+        /// The beginning of each key's name, such as `/config/app/`. The provider adds no separator. If you change the
+        /// prefix, the provider writes the new keys before it deletes the old ones.
         prefix: String [required, check(check_prefix)],
         /// The values, by the part of the key that follows the prefix. Plans and the state show them.
         values: BTreeMap<String, String>,
         /// Further values in base64, for arbitrary bytes.
         values_base64: BTreeMap<String, String>,
-        /// Whether a refresh lists the other keys under the prefix in `other_keys`, and the apply deletes them.
-        /// Default: false.
+        /// Whether an apply deletes the keys under the prefix that this resource doesn't declare. The plan lists them
+        /// in `other_keys` first. Default: false.
         delete_other_keys: bool,
         /// The names of the other keys that the next apply deletes. Null without `delete_other_keys`.
         other_keys: Vec<String> [computed, verbatim],

@@ -14,16 +14,15 @@ attributes! {
     pub struct ClientCertificateModel as CERTIFICATE {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(stored_cluster_argument_attributes())],
-        /// The common name of the certificate's subject. If etcd's authentication (RBAC) is enabled, this is the
-        /// client's user. Omit it for a client of etcd's HTTP gateway, such as Patroni: with authentication enabled,
-        /// the gateway refuses certificates that have a common name, and such a client logs in with a password. A
-        /// change issues a new certificate, and revokes the old ones.
+        /// The common name of the certificate. With authentication (RBAC) enabled, the client logs in as the etcd user
+        /// of this name. Omit it for clients of etcd's HTTP gateway, such as Patroni. They must log in with a password,
+        /// because the gateway then refuses certificates that have a common name. Default: none.
         common_name: String,
         /// How long the certificate is valid, such as `720h`, from `1m` to `3650d`. Default: until its CA
         /// expires.
         lifetime: String [check(|value| CLIENT_CERT_LIFETIME_RANGE.check(value, "Invalid lifetime"))],
-        /// How long before the certificate expires an apply issues a new one. Must be less than `lifetime`. Default: a
-        /// third of the certificate's validity.
+        /// An apply renews the certificate when it expires within this time. Must be less than `lifetime`. Default: a
+        /// third of the certificate's lifetime.
         renew_before: String [check(|value| CLIENT_RENEW_BEFORE_RANGE.check(value, "Invalid renew_before"))],
         /// The private key of your own client CA, in PEM. Required if the provider's `certificate_authorities` does not
         /// have it.
@@ -39,8 +38,8 @@ attributes! {
         ca_pem: String [computed, verbatim],
         /// When the certificate expires, in RFC 3339 format.
         expires_at: String [computed],
-        /// The expiry of every unexpired certificate that this resource issued, by serial number. Its delete revokes
-        /// them. Null if only `certificate_pem` is known.
+        /// All unexpired certificates that this resource issued, as a map from serial number to expiry. Deleting the
+        /// resource revokes them. May be null if `certificate_pem` is the only one known.
         certificates_issued: BTreeMap<String, String> [computed],
     }
 }

@@ -22,66 +22,68 @@ attributes! {
         /// The name of the cluster: lowercase letters, digits and hyphens. It is used in file, service and member
         /// names. Can't be changed after the bootstrap.
         pub name: String [required, requires_replace],
-        /// The servers of the cluster, by name: a map of `etcd_server` objects (or of objects with the same
-        /// attributes). Maps from several modules can be merged.
+        /// The servers of the cluster: a map of `etcd_server` objects by name. You can merge maps from several modules.
         pub servers: BTreeMap<String, ServerModel> [required],
         /// The TLS settings of the cluster. By default the cluster uses mTLS, and creates its own peer CA and client
         /// CA.
         pub tls: Option<TlsModel>,
-        /// etcd's `initial-cluster-token`, which distinguishes this cluster from every other. Default: random. After
-        /// the bootstrap, it changes only with a `recovery` or a replacement of the cluster. Removing it keeps the
-        /// last value.
+        /// etcd's `initial-cluster-token`, which distinguishes this cluster from every other. After the bootstrap, only
+        /// a `recovery` or a replacement of the cluster can change it. If you remove the argument, the cluster keeps
+        /// its token. Default: random.
         pub token: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_empty_or_newline)],
-        /// The domain of the members' host names, which only the cluster's own servers resolve. Default:
-        /// `<name>.etcd.internal`. Can't be changed after the bootstrap. Removing it keeps the last value.
+        /// The domain of the members' host names, which only the cluster's own servers resolve. It can't be changed
+        /// after the bootstrap. Default: `<name>.etcd.internal`.
         domain: String [optional_computed, use_state_for_unknown, requires_replace],
-        /// What the members advertise to clients that follow the member list, such as Patroni, Vault or
-        /// `etcdctl --cluster`: `names`, `private_addresses` or `public_addresses`. Public addresses need TLS, and a
-        /// server without one advertises its private address. A change causes a rolling restart. Default: `names`,
-        /// which only the cluster's servers resolve. An adopted cluster keeps the kind that it has.
+        /// Which URLs the members advertise to clients that read the member list, such as Patroni or `etcdctl
+        /// --cluster`: `names`, `private_addresses` or `public_addresses`. Only the cluster's own servers resolve the
+        /// names. `public_addresses` needs TLS, and a server that has no public address advertises its private one. A
+        /// change causes a rolling restart. Default: `names`, or what an adopted cluster already advertises.
         pub advertise_to_clients: Option<AdvertisedClientUrlKind> [optional_computed, check(check_advertise_to_clients)],
-        /// etcd's heartbeat interval in ms. Default: the longest round trip between servers that the preflight
-        /// measured, but at least 100. Removing it keeps the last value.
+        /// etcd's heartbeat interval in ms. Default: the longest round trip that the provider measured between the
+        /// servers, but at least 100. If you remove the argument, the cluster keeps its value.
         pub heartbeat_interval: Option<u32> [optional_computed, use_state_for_unknown],
-        /// etcd's election timeout in ms. Default: ten times the longest round trip between servers that the preflight
-        /// measured, but at least 1000. Removing it keeps the last value. See
-        /// [timing](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/latency.md#timing).
+        /// etcd's
+        /// [election timeout](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/latency.md#timing)
+        /// in ms. Default: ten times the longest round trip that the provider measured between the servers, but at
+        /// least 1000. If you remove the argument, the cluster keeps its value.
         pub election_timeout: Option<u32> [optional_computed, use_state_for_unknown],
-        /// The networks in which the leader should be. While all members are healthy, a timer on each member moves the
-        /// leadership back into these networks. If a route breaks, the timer moves the leadership to a member that
-        /// reaches all others. To get only that second move, list all networks. The servers need `ss`, and `etcdctl`
-        /// next to etcd. A change restarts no member. Default: no timer, and any member may lead.
+        /// The networks in which the leader should be. A timer on each server moves the leadership back there while all
+        /// members are healthy. If a route between members breaks, the timer moves the leadership to a member that
+        /// still reaches all others. If you only want that protection from broken routes, list all networks. The
+        /// servers need `ss` and `etcdctl`. A change restarts no member. Default: any member may lead, and no timer
+        /// runs.
         pub leader_networks: Option<BTreeSet<Option<String>>>,
-        /// Whether a small service next to each member closes the member's silent connections to its peers, as after a
-        /// NAT has forgotten them. Without it, etcd 3.5 and later need minutes to reconnect. The servers need `ss`. A
-        /// change restarts no member. Default: true.
+        /// Whether a small service on each server closes peer connections that have stopped responding, for example
+        /// because a NAT dropped them. Without the service, etcd 3.5 and later need minutes to reconnect. The servers
+        /// need `ss`. A change restarts no member. Default: true.
         pub close_silent_connections: Option<bool>,
-        /// Whether a plan that destroys the cluster is refused. Set it to false and apply before `terraform destroy`.
-        /// A plan that certainly loses the quorum by replacing machines is refused unless this is false, also if it is
-        /// not set.
+        /// If true, the provider refuses a plan that destroys the cluster. To destroy the cluster, first set it to
+        /// false and apply. By default a destroy is allowed, but the provider still refuses to replace so many machines
+        /// at once that the quorum is certainly lost. Only an explicit false allows that.
         deletion_protection: bool,
         /// The checks that run on new servers before anything is changed. Each check can be disabled.
         pub preflight: Option<PreflightModel> [nested(preflight_attributes())],
-        /// Restores the cluster from a snapshot, as a new cluster with its own token. Takes effect only when the
-        /// cluster is created.
+        /// Creates the cluster from a snapshot. It has no effect on a cluster that already exists. Default: the cluster
+        /// starts empty.
         pub restore: Option<RestoreModel>,
-        /// Makes a new cluster with the old name, CAs and endpoints, from the data of a `survivor` or from a
-        /// `snapshot_file`. A `survivor` is refused while the cluster may still have a quorum. A `snapshot_file` also
-        /// rolls back a healthy cluster. See
-        /// [Recovery and Rollback](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/resources/cluster.md#recovery-and-rollback).
+        /// Rebuilds an existing cluster, which keeps its name, CAs and endpoints. Set `survivor` to
+        /// [recover from quorum loss](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/quorum-loss.md),
+        /// or `snapshot_file` to
+        /// [roll back to a snapshot](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/rollback.md).
         recovery: RecoveryModel,
         /// Internal. A digest of each token that a recovery or a rollback has replaced.
         pub replaced_tokens: Option<Vec<Option<String>>> [computed],
         /// The snapshot that the cluster was restored from, or last rolled back to. Null if there was none.
         pub restored: Option<RestoredSnapshot> [computed, use_state_for_unknown],
-        /// When the cluster was bootstrapped without data, in RFC 3339 format. Null if it was restored or adopted, or
-        /// if the time is not known.
+        /// Internal. When the cluster was bootstrapped without data, or null.
         pub founded_empty_at: Option<String> [computed],
-        /// Eight hexadecimal digits in the name of each snapshot, which tell this cluster from others of the same name.
-        /// A bootstrap or a restore draws new ones. A recovery, a rollback and a CA rotation keep them.
+        /// Eight hexadecimal digits in the file name of each of this cluster's snapshots. They tell its snapshots from
+        /// those of other clusters with the same name. A new or restored cluster gets new digits. A recovery or a
+        /// rollback keeps them.
         pub snapshot_series: Option<String> [computed],
-        /// The members' default `data_dir`, which the create chooses: `/var/lib/etcd-members/<name>`, or
-        /// `/var/lib/etcd/<name>` if a server has data, a disk or a link for that place.
+        /// The members' default `data_dir`, chosen when the cluster is created. It is `/var/lib/etcd-members/<name>`,
+        /// unless a server already has data, a disk or a symbolic link for `/var/lib/etcd/<name>`. The cluster then
+        /// uses that directory instead.
         pub default_data_dir: Option<String> [computed],
         /// The name of the cluster.
         id: String [computed, use_state_for_unknown],
@@ -89,33 +91,31 @@ attributes! {
         members: BTreeMap<String, MemberAddressesModel> [computed, use_state_for_unknown],
         /// The endpoints at which clients reach the members. Known in the plan if the servers' addresses are known.
         endpoints: Endpoints [computed, use_state_for_unknown, verbatim],
-        /// The lists of `endpoints` without the members outside `leader_networks`. Those members are left out only if
-        /// the list still has at least half of the cluster's members. A shorter list is faster, but less available:
-        /// during a partial partition, a client may reach the quorum only through a member that was left out.
+        /// Like `endpoints`, but only with the members in `leader_networks`, which answer faster. If a list would then
+        /// have fewer than half of the members, it keeps them all. The shorter list has a risk: during a partial
+        /// partition, a client may reach the quorum only through a member that is not listed.
         near_endpoints: LeaderNetworkEndpoints [computed, use_state_for_unknown, verbatim],
         /// The server and network failures that the cluster tolerates when all its members are running.
         failure_domains: FailureDomains [computed, use_state_for_unknown, verbatim],
         /// For each `outbound_only` server, the servers that it keeps SSH links to. Null if there is no such server.
         links: BTreeMap<String, Vec<String>> [computed],
-        /// The servers of the initial members, which bootstrap the cluster together. Empty for a cluster that was
-        /// created by other means.
+        /// Internal. The servers whose members bootstrapped the cluster.
         founders: Option<Vec<String>> [computed, use_state_for_unknown],
         /// The service that ran the members before this provider adopted them, such as `etcd.service`. Null for a
         /// cluster that this provider created.
         pub adopted_from: Option<String> [computed, use_state_for_unknown],
-        /// The bootstrap state of the cluster. `prepared`: every server has its one-time bootstrap permit; the create
-        /// ends in this state, before the members start. `founded`: a refresh saw that a quorum had data, or may have
-        /// had data on machines that are gone, and the cluster is never bootstrapped again. `stranded`: there never was
-        /// a quorum, and the next apply issues new permits.
+        /// How far the bootstrap has come. `prepared` means that the members may bootstrap the cluster. `founded` means
+        /// that the cluster has or may have had data, so it is never bootstrapped again. `stranded` means that the
+        /// bootstrap never reached a quorum, and the next apply tries again.
         founding: String [computed, use_state_for_unknown],
         /// The CAs of the cluster. The private keys of CAs that the cluster created are stored here and nowhere else.
         pub certificate_authorities: Option<ClusterCas> [computed, use_state_for_unknown, verbatim],
-        /// The step that a CA rotation has reached. `trusting`: the members start to trust both the old and the new
-        /// CAs. `trusted`: all members trust both. `issuing`: the new CAs start to issue the certificates. `issued`:
-        /// the new CAs have issued all certificates. Null if no rotation is in progress.
+        /// The step that a CA rotation has reached, or null if none is in progress. The value is `trusting` while the
+        /// members begin to trust both the old and the new CAs, and then `trusted`. It is `issuing` while the new CAs
+        /// reissue the certificates, and then `issued`.
         rotation: String [computed],
-        /// The certificates that deletes have revoked, as a refresh found them on the servers: the expiry of each, by its
-        /// serial number. Null if there are none.
+        /// The certificates that were revoked because their resource was deleted, as a map from serial number to
+        /// expiry. Null if there are none.
         revoked_certificates: BTreeMap<String, String> [computed],
         /// The network measurements that the preflight took when servers were added. Null if there are none.
         pub measured: Option<NetworkMeasurements> [computed, use_state_for_unknown],
@@ -124,8 +124,8 @@ attributes! {
         source_addresses: BTreeMap<String, Vec<String>> [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long the create waits for servers to respond. Default: `1m`."),
-            (TIMEOUTS.update(), "How long the update waits for servers to respond, and for the first member of a \
-                                 recovery. Default: `1m`, and up to `30m` while that member starts."),
+            (TIMEOUTS.update(), "How long the update waits for servers to respond. Default: `1m`, but a recovery \
+                                 waits up to `30m` for its first member to start."),
             (TIMEOUTS.delete(), "How long the delete waits for servers to respond. Default: `20s`."),
         ]))],
     } + {
@@ -153,32 +153,34 @@ attributes! {
     pub struct TlsModel as TLS {
         /// Whether peer and client connections use mTLS. Default: true.
         pub enabled: Option<bool>,
-        /// The certificate of your own peer CA, in PEM. This CA must sign nothing else. Set its private key in the
-        /// provider (`certificate_authorities`) or in the members (`peer_ca_private_key_wo`). Removing it rotates to a
-        /// new CA.
+        /// The certificate of your own peer CA, in PEM. This CA must sign nothing else. Give its private key to the
+        /// provider (`certificate_authorities`) or to the members (`peer_ca_private_key_wo`). Removing the certificate
+        /// starts a rotation to a generated CA. Default: a generated CA.
         pub peer_ca_certificate: Option<String>,
-        /// The certificate of your own client CA, in PEM. Set its private key in the provider
-        /// (`certificate_authorities`) or in the members (`client_ca_private_key_wo`). Removing it rotates to a new
-        /// CA.
+        /// The certificate of your own client CA, in PEM. Give its private key to the provider
+        /// (`certificate_authorities`) or to the members (`client_ca_private_key_wo`). Removing the certificate starts
+        /// a rotation to a generated CA. Default: a generated CA.
         pub client_ca_certificate: Option<String>,
         /// Further CAs whose client certificates the members accept, one certificate in PEM for each entry. The provider
         /// never needs their keys. A change causes a rolling restart. Default: none.
         pub extra_client_cas: Option<Vec<Option<String>>>,
-        /// Any string, such as a date. A value that the cluster has never had begins to rotate the CAs that the cluster
-        /// created, or takes the next of a rotation's three steps. Null and earlier values do nothing. See the guide
-        /// "TLS".
+        /// Controls the
+        /// [rotation of the CAs](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/tls.md#rotate-the-cas),
+        /// which has three steps. For each step, set a string that you have not used here before, such as a date, and
+        /// apply. Removing the value or going back to an earlier one does nothing.
         pub ca_rotation: Option<String>,
-        /// Certificates that no member accepts, besides those that deletes have revoked: each in PEM, or as its serial
-        /// number in hexadecimal. A change causes a rolling restart, which ends open connections.
+        /// Certificates that the members must refuse, each in PEM or as a hexadecimal serial number. Deleting a
+        /// resource revokes its certificates without this list. A change causes a rolling restart, which ends open
+        /// connections. Default: none.
         pub revoked: Option<Vec<Option<String>>>,
-        /// Revoked or deleted certificates that the members accept for as long as they are listed here, in the same
-        /// forms.
+        /// Certificates that the members accept even if they are revoked, each in PEM or as a hexadecimal serial
+        /// number. Use it to give a deleted client a grace period. Default: none.
         pub unrevoked: Option<Vec<Option<String>>>,
-        /// How long the members' certificates and `operator.crt` are valid, from `1h` to `3650d`. Only an apply renews
-        /// them, so apply at least twice in that time. A change restarts no member. Default: until their CA expires.
+        /// How long the certificates on the servers are valid, from `1h` to `3650d`. Only an apply renews them, so
+        /// apply at least twice in that time. A change restarts no member. Default: until their CA expires.
         pub certificate_lifetime: Option<String> [check(|value| MEMBER_CERT_LIFETIME_RANGE.check(value, "Invalid certificate_lifetime"))],
-        /// Additional DNS names and IP addresses in the certificates that members present to clients, such as those of
-        /// a load balancer. A change restarts no member.
+        /// Further DNS names and IP addresses for the certificates that members present to clients, such as a load
+        /// balancer's name. A change restarts no member. Default: none.
         pub extra_names: Option<Vec<Option<String>>> [check(check_extra_names)],
     }
 
@@ -227,10 +229,10 @@ attributes! {
         /// The snapshot to restore: a file on the machine that runs Terraform, or `s3://bucket/key`. It may be
         /// compressed with gzip. If it is encrypted, the provider needs `age_identity`.
         pub snapshot_file: String [required, check(checks::check_not_file_contents)],
-        /// The amount to add to the snapshot's revision. All earlier revisions are marked as compacted, so clients that
-        /// watch the cluster notice the rollback. Kubernetes needs that. Use a number above the count of lost
-        /// revisions, and at most `1000000000000000`. `0` keeps the snapshot's revision, and is the only value for etcd
-        /// before 3.4.27 and 3.5.10. Default: `1000000000`.
+        /// The number that the restore adds to the snapshot's revision, at most `1000000000000000`. The restore also
+        /// marks all earlier revisions as compacted, so that watching clients such as Kubernetes read the data again.
+        /// Choose more than the number of revisions written since the snapshot. `0` turns both off, and is required for
+        /// etcd before 3.4.27 and 3.5.10. Default: `1000000000`.
         pub bump_revision: Option<u64> [check(check_bump_revision)],
     }
 
@@ -248,33 +250,32 @@ attributes! {
     /// The cluster's attribute `recovery`: a request to recover from a survivor, or to roll back to a snapshot.
     #[derive(Clone, Debug, Deserialize)]
     pub struct RecoveryModel as RECOVERY {
-        /// The surviving server, whose member's data the recovered cluster keeps. It must stay in `servers`. Set this
-        /// or `snapshot_file`.
+        /// The server whose data the recovered cluster keeps. It must stay in `servers`. The provider refuses the
+        /// recovery while the cluster may still have a quorum. Set either `survivor` or `snapshot_file`.
         pub survivor: Option<String>,
-        /// The snapshot to roll back to: a file on the machine that runs Terraform, or `s3://bucket/key`. It has to be
-        /// known in the plan. A rollback ends the cluster even if it is healthy, and runs only while the state has the
-        /// token that `accept_data_loss` names.
+        /// The snapshot to roll back to: a file on the machine that runs Terraform, or `s3://bucket/key`. The path must
+        /// be known in the plan. A rollback discards all later writes, even in a healthy cluster.
         pub snapshot_file: Option<String> [check(checks::check_not_file_contents)],
-        /// The servers that are permanently lost. They must no longer be in `servers`. Default: none, which is right if
-        /// all servers respond and members have only lost their data.
+        /// The servers that are permanently lost. Remove them from `servers` too. Leave the list out if all servers
+        /// respond and have only lost their data. Default: none.
         pub lost: Option<BTreeSet<String>> [with_type(Type::List(Box::new(Type::String)))],
-        /// Confirms the data loss with this sentence, which the error shows if it is missing: `Recover <cluster> from
-        /// <survivor>, and lose the writes that only <lost> had`. For a rollback, the sentence is `Roll back <cluster>
-        /// to the snapshot, and lose all later writes of the cluster with the token <token>`.
+        /// A sentence that confirms the data loss. If it is missing or wrong, the error prints the sentence to copy.
+        /// For a recovery, it is `Recover <cluster> from <survivor>, and lose the writes that only <lost> had`. For a
+        /// rollback, it is `Roll back <cluster> to the snapshot, and lose all later writes of the cluster with the
+        /// token <token>`.
         pub accept_data_loss: String [required, nullable],
     }
 
     /// The cluster's attribute `endpoints`: the client URLs of its members, and lines for the clients' hosts files.
     pub struct Endpoints as ENDPOINTS {
-        /// The URLs for a client outside the cluster's networks. They are the URLs of the servers that have a public
-        /// address and accept connections.
+        /// The URLs for a client outside the cluster's networks. Servers that have no public address or are
+        /// `outbound_only` are left out.
         public: Vec<String> [computed],
         /// The URLs for a client inside each network, by network: private addresses for the servers in that network,
         /// and public addresses for all other servers.
         by_network: BTreeMap<String, Vec<String>> [computed],
-        /// Lines for `/etc/hosts` of a client outside the cluster's networks. With these lines, `etcdctl --cluster` and
-        /// clients that follow the member list reach the members by name. A server whose public address is a DNS name
-        /// has no line.
+        /// Lines for `/etc/hosts` of a client outside the cluster's networks, so that clients such as `etcdctl
+        /// --cluster` can resolve the members' names. A server whose public address is a DNS name has no line.
         hosts: String [computed],
         /// Lines for `/etc/hosts` of a client inside each network, by network.
         hosts_by_network: BTreeMap<String, String> [computed],
@@ -322,8 +323,8 @@ attributes! {
     pub struct NetworkMeasurements as MEASURED {
         /// The longest round trip between two servers, in ms.
         longest_round_trip_ms: f64 [computed],
-        /// Each server's round trip to the nearest servers that form a majority with it, in ms. Every write waits that
-        /// long while its member leads.
+        /// For each server, the round trip in ms that it needs to reach a majority of the members. While that server's
+        /// member is the leader, every write takes at least this long.
         majority_round_trip_ms: Option<BTreeMap<String, u32>> [computed],
         /// The measurements for each tested pair of servers, with one entry per direction.
         links: Vec<ServerPairMeasurement> [computed],

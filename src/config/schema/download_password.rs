@@ -13,7 +13,7 @@ attributes! {
         url: String,
         // Terraform shows no write-only value. If it were sensitive too, the plan of a state without it would update each
         // member.
-        /// The password of the user in `url`, such as `https://user@mirror.example/file`. Never stored.
+        /// The password for a `url` with a user name, such as `https://user@mirror.example/file`. Never stored.
         url_password_wo: String [write_only],
     }
 }

@@ -27,72 +27,71 @@ attributes! {
         /// The name of the cluster: lowercase letters, digits and hyphens. It is used in file and service names on the
         /// servers. Can't be changed after the bootstrap.
         pub name: String [required, requires_replace],
-        /// The servers of the cluster, by name: a map of `etcd_server` objects. Only IPv4 addresses are translated, and
-        /// the ports are etcd's defaults.
+        /// The servers of the cluster: a map of `etcd_server` objects by name. The provider translates only IPv4
+        /// addresses, and uses etcd's default ports.
         pub servers: BTreeMap<String, ServerModel> [required],
-        /// An external etcd for k3s, such as a cluster of `etcd_member`s. With it, k3s runs no embedded etcd, no member
-        /// address is translated, and all servers are equal. The ports, files and members of that etcd can change
-        /// later, but a switch to a different etcd is refused.
+        /// An external etcd for k3s, such as a cluster of `etcd_member` resources. You can later change its endpoints
+        /// and certificate files, but you can't switch to a different etcd cluster. Default: k3s runs its embedded
+        /// etcd.
         pub datastore: Option<ExternalDatastoreModel>,
-        /// The address range for members whose servers' private addresses are not unique. Nothing else in your networks
-        /// may use this range. Default for a new cluster: `198.18.77.0/24`. Removing it keeps the last value.
+        /// The range from which an etcd member gets a virtual address if its server's private address is not unique.
+        /// Nothing else in your networks may use this range. If you remove the argument, the cluster keeps its range.
+        /// Default: `198.18.77.0/24`.
         pool: String [optional_computed, use_state_for_unknown],
-        /// The secret that servers and agents join with. Default: random. To change it later, run `k3s token rotate`
-        /// first. Removing it keeps the last value.
+        /// The secret that servers and agents join with. To change it later, run `k3s token rotate` first. If you
+        /// remove the argument, the cluster keeps its token. Default: random.
         token: String [optional_computed, use_state_for_unknown, sensitive, check(check_token)],
-        /// The write-only form of `token`, which is never stored (Terraform 1.11 and later). If you use it, set
-        /// `token_wo` of every `etcd_k3s_server` too.
+        /// Like `token`, but never stored. If you use it, also set `token_wo` of every `etcd_k3s_server`.
         token_wo: String [write_only, sensitive, check(check_token)],
-        /// A separate secret for agents, of at least 16 letters, digits, `-` and `_`. If it is set, agents join with
-        /// `agent_join_token` of an `etcd_k3s_server`, and k3s no longer admits them with `join_token`. A change causes
-        /// a rolling restart.
+        /// A separate secret for agents, of at least 16 letters, digits, `-` and `_`. If you set it, agents must join
+        /// with the `agent_join_token` of an `etcd_k3s_server`, instead of its `join_token`. A change causes a rolling
+        /// restart. Default: none.
         agent_token: String [sensitive, check(check_agent_token)],
-        /// A random ID of the current `agent_token`, which lets plans show that the secret has changed. Null without an
-        /// `agent_token`.
+        /// Internal. Changes with `agent_token`.
         pub agent_token_id: Option<String> [computed],
-        /// Whether agents are outside the servers' networks, now or later. If `true`, the servers advertise their
-        /// public addresses and pods use those, as if the servers were in several networks. A change restarts the
-        /// servers if they are all in one network. Default: false.
+        /// Set it to true if any agent is, or will be, outside the servers' networks. The servers then advertise their
+        /// public addresses, and pod traffic uses them. Servers in several networks do that anyway. If all servers are
+        /// in one network, a change restarts them. Default: false.
         pub remote_agents: Option<bool>,
-        /// Whether the provider sets `flannel-iface` on servers whose default route is not on the private network. It is
-        /// set when the cluster is created. Null means no, since agents would stay on the interface of the default route.
+        // The option is set on servers whose default route is not on the private network. True for a new cluster.
+        // Null means no, since agents would stay on the interface of the default route.
+        /// Internal. Whether the provider may set `flannel-iface`.
         pub private_flannel: Option<bool> [computed],
-        /// Whether `flannel-backend` defaults to `wireguard-native` even in one network. True for a new cluster. A
-        /// cluster for which it is null has that default only across networks, and gets `true` when it shrinks to one.
+        // True for a new cluster. With null, that default applies only to a cluster in several networks.
+        /// Internal. Whether `flannel-backend` always defaults to `wireguard-native`.
         pub wireguard: Option<bool> [computed],
-        /// Whether `secrets-encryption` defaults to `true`. True for a new cluster without a `datastore`, and never
-        /// changed.
+        /// Internal. Whether `secrets-encryption` defaults to `true`.
         pub secrets_encryption: Option<bool> [computed],
-        /// The ports on which a server translates the public addresses of its own network to private addresses. This is
-        /// for routers without hairpin NAT. Default: `[6443]`; RKE2 also needs 9345.
+        /// For routers without hairpin NAT: on these ports, a server that connects to the public address of a server in
+        /// its own network is redirected to the private address. RKE2 also needs 9345. Default: `[6443]`.
         join_ports: Vec<u16>,
-        /// The systemd service that starts at boot after the member addresses are set up: the full name of its
-        /// unit. Default: `k3s.service`.
+        /// The full name of the systemd unit that must wait at boot until the address translation is set up. Default:
+        /// `k3s.service`.
         pub service: Option<String> [default("k3s.service"), check(check_service)],
         /// Any string, such as a date. Changing it rotates the keys of the SSH links of `outbound_only` servers.
         pub link_key_rotation: Option<String>,
-        /// Whether a small service on each server closes the silent connections of the embedded etcd to its peers, as
-        /// after a NAT has forgotten them. Without it, etcd needs minutes to reconnect. The servers need `ss`. A change
-        /// restarts no server. Default: true.
+        /// Whether a small service on each server closes etcd's peer connections that have stopped responding, for
+        /// example because a NAT dropped them. Without the service, etcd needs minutes to reconnect. The servers need
+        /// `ss`. A change restarts no server. Default: true.
         pub close_silent_connections: Option<bool>,
         /// The cluster's random ID.
         pub id: Option<String> [computed, use_state_for_unknown],
         deletion_protection: bool [with_schema_of(CLUSTER.deletion_protection().attribute())],
-        /// The address of each server's etcd member, which is the same on every server. A member keeps its address, and
-        /// a new machine with a different private address gets a new one. None with a `datastore`.
+        /// The address by which all servers know each etcd member, by server name. A member gets a new address only on
+        /// a new machine with a different private address. With a `datastore`, there are none.
         addresses: BTreeMap<String, String> [computed],
-        /// A digest of the nftables rules that are active on each server. It changes when the rules change, and is
-        /// empty if no rules are active, or if the server's links or its service for silent connections need an apply.
-        /// With a `datastore`, it is `unavailable` for a server without nftables.
+        // Empty if no rules are active, or if the server's SSH links or its service for silent connections need an
+        // apply. With a `datastore`, `unavailable` for a server without nftables.
+        /// Internal. A digest of each server's active nftables rules. A plan that changes it updates or repairs that
+        /// server's network setup.
         rules: BTreeMap<String, String> [computed],
         links: BTreeMap<String, Vec<String>> [with_schema_of(CLUSTER.links().attribute())],
         /// The URL of each server for agents, `kubectl` and servers in other networks. A server that is `outbound_only`
         /// has none.
         urls: BTreeMap<String, String> [computed],
-        /// The bootstrap state of the cluster. `prepared`: one server has the one-time bootstrap permit; the create
-        /// ends in this state, before k3s starts. `founded`: a refresh saw that a server had data, or may have had data
-        /// on a machine that is gone, and the cluster is never bootstrapped again. `stranded`: no server ever had data,
-        /// and the next apply issues a new permit.
+        /// How far the bootstrap has come. `prepared` means that one server may bootstrap the cluster. `founded` means
+        /// that the cluster has or may have had data, so it is never bootstrapped again. `stranded` means that no
+        /// server ever had data, and the next apply tries again.
         founding: String [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long the create waits for servers to respond. Default: `1m`."),
@@ -121,25 +120,25 @@ attributes! {
         pub cluster: K3sClusterModel [required, nested(cluster_argument_attributes())],
         /// The server that k3s runs on: a key of the cluster's `servers`. A change replaces the resource.
         pub server: String [required, requires_replace],
-        /// A source of the k3s binary other than the k3s release on GitHub: one of `host_path`, `upload`, or `url` with
-        /// `sha256`. A different binary causes a rolling restart, with the leader last.
+        /// Where the k3s binary comes from: `host_path`, `upload`, or `url` with `sha256`. A different binary causes a
+        /// rolling restart. Default: the server downloads the release of `version` from GitHub.
         pub install: Option<K3sBinarySourceModel>,
-        /// The version of k3s, such as `v1.36.3+k3s1`. Without `install` it is required, and the server downloads that
-        /// release. With `install`, a binary of a different version is refused.
+        /// The version of k3s, such as `v1.36.3+k3s1`. Required unless you set `install`. If you set both, the provider
+        /// refuses a binary of another version.
         pub version: Option<String> [check(checks::check_not_empty_or_newline)],
-        /// Options of `k3s server` by name, without leading dashes, such as `{ "disable" = jsonencode(["traefik"]) }`.
-        /// Lists are written with `jsonencode`. An option that is null is not set.
+        /// Options of `k3s server` by name, without leading dashes. Write lists with `jsonencode`, as in `{ "disable" =
+        /// jsonencode(["traefik"]) }`. Null values are ignored. Default: none.
         config: Option<BTreeMap<String, String>>,
-        /// Files in `/etc/rancher/k3s`, such as `registries.yaml`: a map from a file's name to its text, of 1 MiB at
-        /// most. Only root can read them. A change of a text causes a rolling restart.
+        /// Files to write into `/etc/rancher/k3s`, such as `registries.yaml`, as a map from name to contents. Each file
+        /// can have up to 1 MiB. A change causes a rolling restart. Default: none.
         files: BTreeMap<String, String> [sensitive, check(check_files)],
         /// Arbitrary values. A change causes a rolling restart, for example to make k3s reread one of your files.
         restart_triggers: BTreeMap<String, String>,
-        /// What happens when this resource is destroyed or replaced: `keep_data` (the default) renames the database,
-        /// and leaves local volumes in place. It keeps the credentials of k3s only if the cluster ends.
-        /// `delete_data` deletes `/var/lib/rancher/k3s` with
-        /// the local volumes, and `/var/lib/kubelet`. See
-        /// [what a destroy does to volumes](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/k3s-operations.md#what-a-destroy-does-to-volumes).
+        /// What a destroy or a replacement
+        /// [does with the server's data](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/k3s-operations.md#what-a-destroy-does-to-volumes).
+        /// `keep_data` renames the database and leaves local volumes in place, but deletes k3s' credentials unless the
+        /// whole cluster is destroyed. `delete_data` deletes `/var/lib/rancher/k3s`, including the local volumes, and
+        /// `/var/lib/kubelet`. Default: `keep_data`.
         pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::check_on_destroy(value, "keep_data", "delete_data"))],
         /// The cluster's token. Required if the `etcd_k3s_cluster` uses `token_wo`. Never stored.
         token_wo: String [write_only, sensitive, check(check_token)],
@@ -147,15 +146,15 @@ attributes! {
         id: String [computed, use_state_for_unknown],
         /// The path of the k3s binary on the server.
         pub binary: Option<String> [computed, verbatim],
-        /// The SHA-256 of the k3s binary that the last apply left on the server. If the binary is replaced by other
-        /// means, a plan warns, and the next apply restarts k3s. Except with `host_path`, that apply first reinstalls
-        /// the configured binary.
+        /// The SHA-256 of the k3s binary after the last apply. If someone replaces the binary, the next apply
+        /// reinstalls the configured one and restarts k3s. With `host_path`, the apply keeps the new binary and
+        /// restarts k3s.
         pub binary_sha256: Option<String> [computed],
-        /// The options of k3s, as they are on the server. The token is in a separate file. Sensitive, since `config`
-        /// and `datastore` may have secrets.
+        /// The options of k3s, as they are on the server. Sensitive, since `config` and `datastore` may contain
+        /// secrets.
         configuration: String [computed, sensitive, verbatim],
-        /// The names of the options in `configuration` that last changed or, in a plan, that will change, which restarts k3s. The value
-        /// begins with a count of the changes. Null until the first change.
+        /// Tells you in a plan which options of k3s change, since the plan hides `configuration`. Such a change
+        /// restarts k3s. The value is a counter followed by the options' names. Null until the first change.
         last_change: String [computed],
         /// The address of this server's etcd member. Null with a `datastore`.
         member_address: String [computed, use_state_for_unknown],
@@ -164,27 +163,21 @@ attributes! {
         url: String [computed],
         /// The URL of the Kubernetes API server for agents in the same network. It uses the private address.
         private_url: String [computed],
-        /// The state of the k3s service: `running`, `starting`, `stopped` or `failed`. `restart-pending`: k3s was
-        /// started with a different binary, token, CA or options, or its certificates expire within 60 days. `learner`:
-        /// its etcd member does not vote yet. `removed`: its etcd member was removed from the cluster by other means.
-        /// `expired`: certificates of its etcd member have expired. `copied`: it has the data of a different server.
-        /// `taken-over`: a different Terraform resource owns it. `needs-repair`: k3s is not enabled, or a file has a
-        /// wrong owner or mode.
+        /// The state of the k3s service: `running`, `starting`, `stopped`, `failed`, or one of the
+        /// [states that need attention](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/resources/k3s_server.md#states-of-the-service).
         service: String [computed],
         /// The version of k3s that is running.
         running_version: String [computed],
         /// The kubeconfig that gives `kubectl` administrator access through this server.
         kubeconfig: String [computed, use_state_for_unknown, sensitive],
-        /// The server token, with the checksum of the cluster's CA. A machine that has it can join as a server, read
-        /// the CA keys and all secrets, and so control the whole cluster. Give agents `agent_join_token` instead. Null
-        /// with `token_wo`.
+        /// The token for joining as a server. Whoever has it can read the CA keys and all secrets, and control the
+        /// whole cluster. Give agents `agent_join_token` instead. Null if the cluster uses `token_wo`.
         join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
-        /// The cluster's `agent_token`, with the checksum of the cluster's CA. It lets a machine join as an agent
-        /// only. Null without an `agent_token`.
+        /// The token for joining as an agent only. Null unless the cluster has an `agent_token`.
         agent_join_token: String [computed, use_state_for_unknown, sensitive, verbatim],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long k3s may take to start and become a voting member. Default: `10m` without progress."),
-            (TIMEOUTS.update(), "How long a restart may take, including the wait for its turn in the rolling restart. Default: `10m` without progress."),
+            (TIMEOUTS.update(), "How long a restart may take, including the wait for other servers that restart first. Default: `10m` without progress."),
             (TIMEOUTS.delete(), "How long the server may take to leave the cluster. Default: `2m`."),
         ]))],
     } + {

@@ -35,37 +35,33 @@ attributes! {
         pub server: String [required, requires_replace],
         /// The version of etcd, such as `3.6.16`. A leading `v` is ignored.
         pub version: String [required],
-        /// Whether setting an older minor `version` may downgrade the whole cluster: from 3.6 to 3.5, or from 3.7 to
-        /// 3.6. Rolling back an upgrade that has not reached all members needs no downgrade. Default: false.
+        /// Whether an older minor `version` may downgrade the whole cluster, from 3.6 to 3.5 or from 3.7 to 3.6. You
+        /// don't need it to take back an upgrade that has reached only some members. Default: false.
         pub allow_downgrade: Option<bool>,
-        /// The source of the etcd binaries. Default: the official release of `version`, which the server downloads
-        /// itself. The provider contains the checksums of known releases.
+        /// Where the etcd binaries come from. Default: the server downloads the official release of `version`.
         pub binary: Option<BinarySourceModel>,
-        /// The data directory of the member. Default: the cluster's `default_data_dir`. On a server whose member was
-        /// adopted, the default is where the adoption put the data. Can't be changed while the member runs. Removing it
-        /// keeps the last value.
+        /// The data directory of the member. It can't be changed while the member runs, and removing the argument keeps
+        /// the directory. Default: the cluster's `default_data_dir`, or the directory that an adopted member has.
         pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_file_contents)],
-        /// Additional etcd options by flag name, without leading dashes, such as `{ "quota-backend-bytes" =
-        /// "8589934592" }`. An option that is null is not set.
+        /// Further etcd options by flag name, without leading dashes, such as `{ "quota-backend-bytes" = "8589934592"
+        /// }`. Null values are ignored. Default: none.
         config: Option<BTreeMap<String, String>>,
-        /// What happens when the member is destroyed: `keep_data` (the default) renames its data directory.
-        /// `delete_data` deletes the data directory and the `snapshots` on the server, and warns of data that was
-        /// moved aside earlier.
+        /// What a destroy does with the member's data. `keep_data` renames the data directory. `delete_data` deletes
+        /// the data directory and the scheduled snapshots on the server. Default: `keep_data`.
         pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::check_on_destroy(value, "keep_data", "delete_data"))],
-        /// How long before the member's certificates expire an apply renews them, without a restart. A duration such as
-        /// `720h`, from `0s` to `182d`. It is capped at half of `tls.certificate_lifetime`. Default: `60d`.
+        /// An apply renews the member's certificates when they expire within this time, from `0s` to `182d`. The
+        /// provider uses at most half of the cluster's `tls.certificate_lifetime`. A renewal needs no restart. Default:
+        /// `60d`.
         pub renew_before: Option<String> [default("60d"), check(|value| MEMBER_RENEW_BEFORE_RANGE.check(value, "Invalid renew_before"))],
-        /// The value of `net.ipv4.tcp_retries2` on the member's server, from 3 to 15: how many times Linux retransmits
-        /// unacknowledged data before it closes a connection. With `5`, a connection that stops responding is closed
-        /// after about 15 seconds instead of 15 minutes, and the member then reconnects. The setting applies to all
-        /// connections on the server, and is only needed where the cluster's `close_silent_connections` can't work.
-        /// Default: unchanged.
+        /// Sets Linux's `net.ipv4.tcp_retries2` on the server, from 3 to 15. With `5`, Linux closes a dead connection
+        /// after about 15 seconds instead of 15 minutes, so the member reconnects sooner. The setting affects every
+        /// program on the server, so use it only where the cluster's `close_silent_connections` can't work. Default:
+        /// the server's value stays.
         pub tcp_retries2: Option<i64> [check(check_tcp_retries2)],
-        /// Scheduled snapshots that the server takes of its own member, with a systemd timer. They don't need the
-        /// machine that runs Terraform. Default: none.
+        /// Makes the server take snapshots on a schedule, without Terraform. Default: none.
         pub snapshots: Option<ScheduledSnapshotsModel>,
         /// A separate listener that serves `/metrics` and `/health` without TLS or authentication. A change restarts
-        /// the member. Default: they are served only on the client port.
+        /// the member. Default: only the client port serves these paths.
         pub metrics: Option<MetricsModel>,
         /// The member as an entry of Prometheus' `static_configs` or `file_sd_configs`. Null without `metrics`.
         scrape_target: ScrapeTarget [computed],
@@ -87,32 +83,32 @@ attributes! {
         initial_cluster: String [computed, use_state_for_unknown],
         /// The member's configuration file, as it is on the server.
         pub configuration: Option<String> [computed, use_state_for_unknown, verbatim],
-        /// The state of the member's service: `running`, `stopped` or `failed`. `restarting`: etcd is in a crash loop.
-        /// `silent`: etcd runs but does not respond, though the other members have a quorum. `learner`: the member runs
-        /// but does not vote yet.
+        /// The state of the member's service. Besides `running`, `stopped` and `failed`, it can be `restarting` (etcd
+        /// crashes repeatedly), `silent` (etcd doesn't respond, although the other members have a quorum) or `learner`
+        /// (the member doesn't vote yet).
         service: String [computed, use_state_for_unknown],
         /// The version of etcd that is running.
         pub running_version: Option<String> [computed, use_state_for_unknown],
         /// The SHA-256 of the `etcd` binary that the last apply left on the server. A different binary shows in
         /// `drift`.
         pub binary_sha256: Option<String> [computed, use_state_for_unknown],
-        /// Changes on the server since the last apply, by file or component. Changes that a separate attribute shows
-        /// are not listed. Each value begins with a code. Empty if there is no drift. The next apply repairs the drift.
+        /// What was changed on the server since the last apply, by file or component. Each value begins with a
+        /// [code](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/resources/member.md#drift) that
+        /// says what the next apply does about it. Empty if nothing was changed.
         pub drift: Option<BTreeMap<String, String>> [computed],
         /// When the member's certificates expire, in RFC 3339 format. Null without TLS.
         certificate_expiry: PerCertificateValues [computed, use_state_for_unknown, nested(expiry_attributes())],
         /// The serial numbers of the member's certificates in hexadecimal, for `tls.revoked` of the cluster. Null
         /// without TLS.
         pub certificate_serials: Option<BTreeMap<String, Option<String>>> [computed, use_state_for_unknown, nested(CERTIFICATES.attributes())],
-        /// The expiry of every unexpired certificate that was issued to this server, by serial number. Certificates
-        /// that have since been replaced are included. The member's delete revokes them.
+        /// All unexpired certificates that were issued to this server, as a map from serial number to expiry. Deleting
+        /// the member revokes them.
         pub certificates_issued: Option<BTreeMap<String, String>> [computed, use_state_for_unknown],
-        /// The certificates that deletes have revoked, as this server has them: the expiry of each, by its serial
-        /// number. Null if there are none.
+        /// Internal. This server's copy of the cluster's `revoked_certificates`.
         revoked_certificates: BTreeMap<String, String> [computed],
-        /// What the last change did to the etcd process or, in a plan, what the planned change will do: `no restart`,
-        /// `restarts:` with the reasons, `starts` or `joins again`. The value begins with a count of the changes. If it
-        /// is unknown in a plan, the member may restart. Null until the first change.
+        /// Tells you in a plan whether the member restarts. The value is a counter followed by `no restart`, `starts`,
+        /// `joins again`, or `restarts:` and the reasons, as in `#1 restarts: configuration`. If the plan shows it as
+        /// unknown, the member may restart. Null until the first change.
         last_change: String [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long the member may take to bootstrap or join the cluster. Default: `5m` without progress."),
@@ -140,17 +136,18 @@ attributes! {
     /// A member's attribute `binary`: where its etcd binaries come from.
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
     pub struct BinarySourceModel as BINARY {
-        /// The path of an `etcd` binary, or of a directory that contains it, that is already on the server. The binary
-        /// must be writable only by root.
+        /// The path of an `etcd` binary that is already on the server, or of its directory. Only root may have write
+        /// access to the binary.
         pub host_path: Option<String> [check(checks::check_not_file_contents)],
-        /// The path of a local `etcd` binary, or of a directory with `etcd`, `etcdctl` and `etcdutl`, that is copied to
-        /// the server.
+        /// The path of an `etcd` binary on the machine that runs Terraform, or of a directory with `etcd`, `etcdctl`
+        /// and `etcdutl`. The provider copies them to the server.
         pub upload: Option<String> [check(checks::check_upload_path)],
         /// The URL of an etcd archive (`.tar.gz`) that the server downloads itself.
         pub url: Option<String>,
         url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
-        /// The SHA-256 of the archive or, with `upload` and `host_path`, of the `etcd` binary, in hexadecimal. Required
-        /// with `url` for versions whose checksum the provider does not contain.
+        /// The expected SHA-256, in hexadecimal. For a download it is that of the archive, and with `upload` or
+        /// `host_path` that of the `etcd` binary. Required with `url` if the provider has no built-in checksum for
+        /// `version`.
         pub sha256: Option<String>,
     }
 
@@ -176,11 +173,10 @@ attributes! {
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     pub struct ScheduledSnapshotsModel as SCHEDULED {
         /// When to take snapshots, as a systemd calendar expression such as `hourly`, `*-*-* 03:30` or `*:0/15`. Times
-        /// are in the server's time zone, unless the expression ends with a time zone. Each snapshot starts after a
-        /// random delay of up to a minute, so that the members don't all take theirs at once.
+        /// are in the server's time zone, unless the expression names one. Each snapshot starts after a random delay of
+        /// up to a minute.
         pub schedule: String [required, check(check_schedule)],
-        /// How many snapshots are kept on the server at most. Fewer are kept if the disk lacks room for them and for
-        /// the member's data. Default: 24.
+        /// How many snapshots the server keeps. It keeps fewer if the disk runs short of space. Default: 24.
         pub keep: Option<u32> [default(i64::from(DEFAULT_SNAPSHOTS_KEPT)), check(check_keep_on_server)],
         /// The directory for the snapshots on the server, which only root can access. Default:
         /// `/var/lib/etcd-snapshots/<cluster>`.
@@ -192,8 +188,7 @@ attributes! {
     /// A member's attribute `snapshots.s3`: the bucket that its server copies scheduled snapshots to.
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     pub struct SnapshotBucketModel as BUCKET {
-        /// The URL of the S3 store: `https://`, a name or an address, and a port if it is not 443. Omit the bucket
-        /// name.
+        /// The URL of the S3 store, with `https://` and without the bucket's name.
         pub endpoint: String [required, check(|value| check_bucket_setting(value, BucketSettingKind::Endpoint))],
         /// The name of the bucket, which must exist.
         pub bucket: String [required, check(|value| check_bucket_setting(value, BucketSettingKind::BucketName))],
@@ -204,25 +199,25 @@ attributes! {
         pub folder: Option<String> [default(DEFAULT_BUCKET_DIRECTORY), check(|value| check_bucket_setting(value, BucketSettingKind::Directory))],
         /// The S3 access key ID. Default: the instance profile of a server on Amazon EC2.
         pub access_key: Option<String> [check(|value| check_bucket_setting(value, BucketSettingKind::AccessKey))],
-        /// The S3 secret access key. It is not in the state, and an ephemeral value is not in the plan. On the servers
-        /// only root can read it.
+        /// The S3 secret access key. It is never in the state, and only root can read it on the server. Pass an
+        /// ephemeral value to keep it out of saved plans too.
         secret_key_wo: String [sensitive, write_only],
-        /// The version of `secret_key_wo`. Increment it when the key changes, since Terraform can't detect that change.
-        /// A server keeps its key until `s3` changes. Default: 1.
+        /// Increment this number to send a new `secret_key_wo` to the server, since Terraform can't detect that the key
+        /// changed. Default: 1.
         secret_key_wo_version: i64 [default(1)],
-        /// How many snapshots of each server are kept in the bucket, from 1 to 100000. If it is set, the access key
+        /// How many of this server's snapshots stay in the bucket, from 1 to 100000. If you set it, the access key
         /// needs permission to list and delete objects. Default: all.
         pub keep: Option<u32> [check(check_keep_in_bucket)],
-        /// The age at which this server's snapshots are deleted from the bucket, after a new snapshot is stored. A
-        /// duration such as `30d`. Default: no limit.
+        /// After each upload, the server deletes its snapshots from the bucket that are older than this duration, such
+        /// as `30d`. Default: no limit.
         pub max_age: Option<String> [check(checks::check_max_age)],
-        /// Public keys for age encryption (`age1…`). The server encrypts each copy for these keys, and needs the `age`
-        /// binary. Copies that are already in the bucket stay as they are. Required unless `plaintext` is true.
+        /// The public age keys (`age1…`) for which the server encrypts each snapshot before the upload. The server
+        /// needs the `age` program. A change affects only later uploads. Required unless `plaintext` is true.
         pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
-        /// Whether the server compresses each copy with gzip, before it encrypts it. Local snapshots stay as they are.
-        /// Default: false.
+        /// Whether the server compresses each snapshot with gzip for the upload. The snapshots on the server stay
+        /// uncompressed. Default: false.
         pub compress: Option<bool>,
-        /// Confirms that copies without `age_recipients` are meant to be unencrypted. Default: false.
+        /// Set it to true to upload snapshots unencrypted, without `age_recipients`. Default: false.
         plaintext: bool,
         /// The CA that signed the S3 store's certificate, in PEM. Default: the CAs that the server trusts.
         pub ca_certificate: Option<String> [check(checks::check_key_or_certificate)],

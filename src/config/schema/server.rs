@@ -18,35 +18,35 @@ attributes! {
         /// The name of the server: lowercase letters, digits and hyphens. The member that runs on the server has this
         /// name too. A change replaces the resource.
         pub name: String [required],
-        /// A name of your choice for the server's network. Servers in the same network reach each other by private
-        /// address, and all other servers by public address.
+        /// A name of your choice for the server's network. Servers in the same network connect to each other's private
+        /// addresses. Servers in different networks use the public addresses.
         pub network: String [required],
         /// The server's IPv4 or IPv6 address within its network. It must be on one of the server's interfaces.
         pub private_address: String [required],
         /// The address at which servers in other networks reach this server: its own IPv4 or IPv6 address, or that of a
-        /// NAT in front of it. Use a DNS name if the IPv4 address changes. Can be omitted if no server in another
-        /// network connects to this server.
+        /// NAT in front of it. Use a DNS name if the IPv4 address changes. Omit it if no other network connects to this
+        /// server.
         pub public_address: Option<String>,
         /// The source addresses of the server's outgoing connections, if a NAT makes them differ from `public_address`.
         /// Only etcd 3.4 and k3s need them.
         egress_addresses: Option<Vec<String>>,
-        /// Whether the server accepts no connections from other networks, as behind carrier-grade NAT. The server then
-        /// keeps SSH connections (links) to the servers in other networks, and they reach its member through these
-        /// links. Requires a unique `peer_port`, and etcd 3.5 or later. Default: false.
+        /// Set it to true if other networks can't connect to the server, as behind carrier-grade NAT. The server then
+        /// keeps SSH connections, called links, open to the servers in other networks, which reach its member through
+        /// them. It needs etcd 3.5 or later, and a `peer_port` that no other server has. Default: false.
         pub outbound_only: Option<bool>,
-        /// Whether Terraform can reach an `outbound_only` server through its SSH links, when Terraform runs outside
-        /// that server's network. The server's SSH port then appears on `127.0.0.1` of the servers that accept the
-        /// links, on port 10000 + `peer_port`. Use one of these servers as `ssh.bastion`: see
-        /// [Servers behind carrier-grade NAT](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/outbound-only.md#run-terraform-from-anywhere).
-        /// Default: false.
+        /// Lets Terraform reach an `outbound_only` server from
+        /// [outside its network](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/outbound-only.md#run-terraform-from-anywhere).
+        /// The server forwards its SSH port to the servers that it keeps SSH connections to. On those servers, the
+        /// forwarded port is on `127.0.0.1`, and its number is 10000 plus `peer_port`. Use one of those servers as
+        /// `ssh.bastion`. Default: false.
         pub ssh_link: Option<bool>,
         /// The port for peers, the same inside and outside the network. Default: 2380.
         pub peer_port: u16 [default(DEFAULT_PEER_PORT)],
         /// The port for clients. Default: 2379.
         pub client_port: u16 [default(DEFAULT_CLIENT_PORT)],
-        /// The ID of the server's instance or boot disk, such as `aws_instance.this.id`. A changed ID means that the
-        /// machine is new: the same apply pins its host key and brings its member back. A cluster refuses a plan
-        /// that changes so many of these IDs at once that the remaining servers are not a quorum, unless it has
+        /// The ID of the server's instance or boot disk, such as `aws_instance.this.id`. When the ID changes, the
+        /// provider treats the server as a new machine: the same apply pins the new host key and sets the member up
+        /// again. The provider refuses a plan that replaces too many machines to keep a quorum, unless the cluster has
         /// `deletion_protection = false`.
         instance_id: String,
         /// SSH settings for this server that override the provider's `ssh`.
@@ -69,14 +69,13 @@ attributes! {
         /// The host name or IP address for SSH connections to the server. Default: `public_address` or, if the server
         /// has none, `private_address`.
         pub host: Option<String>,
-        /// The SSH port of the server. Default: the provider's `ssh.port`, which is 22 by default.
+        /// The SSH port of the server. Default: the provider's `ssh.port`.
         pub port: Option<u16> [check(checks::check_port)],
-        /// The user to log in as. Default: the provider's `ssh.user`, which is `root` by default.
+        /// The user to log in as. Default: the provider's `ssh.user`.
         pub user: Option<String>,
         /// The server's host key, as a line such as `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.
         pub host_key: Option<String>,
-        /// The bastion for this server, instead of the provider's `ssh.bastion`. It uses the credentials of the
-        /// provider's `ssh.bastion`.
+        /// Another bastion for this server. The credentials still come from the provider's `ssh.bastion`.
         pub bastion: Option<BastionOverrides>,
     }
 

@@ -17,36 +17,31 @@ attributes! {
     /// `member`.
     #[derive(Clone, Debug, Deserialize)]
     pub struct SnapshotModel as SNAPSHOT {
-        /// The cluster: `etcd_cluster.<name>`. Its private keys are left out, and are not stored in the state of this
-        /// block.
+        /// The cluster: `etcd_cluster.<name>`. This block doesn't store the cluster's private keys.
         pub cluster: ClusterModel [required, nested([cluster_argument_without_ca_keys(), snapshot_writer_attributes()].concat())],
-        /// The file for the snapshot: a path on the machine that runs Terraform, or `s3://bucket/key`. Each new
-        /// snapshot replaces the whole file, and `<path>.series` names its cluster. A file of another cluster is kept
-        /// as `<path>.before-<time>`.
+        /// A single file that each new snapshot replaces: a path on the machine that runs Terraform, or
+        /// `s3://bucket/key`. Set either `path` or `directory`.
         pub path: Option<String> [check(check_file)],
-        /// The directory for snapshots, instead of `path`: a directory on the machine that runs Terraform, or
-        /// `s3://bucket/prefix`. Each file is named after the cluster, time, revision and series, such as
-        /// `main-20260131T235959Z-r4711-3fa9c2d1.db`.
+        /// A directory that gets a new file for each snapshot, such as `main-20260131T235959Z-r4711-3fa9c2d1.db`. It is
+        /// a path on the machine that runs Terraform, or `s3://bucket/prefix`.
         pub directory: Option<String> [check(check_directory)],
         /// How many snapshots of this cluster are kept in `directory`. When there are more, the oldest are deleted.
         /// Default: all.
         pub keep: Option<usize> [check(|value| checks::check_whole_number(value, 1.., "Invalid keep", "`keep` has to be a whole number, at least 1."))],
-        /// The age at which this cluster's snapshots are deleted from `directory`, after a new snapshot is stored. A
-        /// duration such as `30d`. Default: no limit.
+        /// After each new snapshot, the provider deletes this cluster's snapshots in `directory` that are older than
+        /// this duration, such as `30d`. Default: no limit.
         pub max_age: Option<String> [check(checks::check_max_age)],
-        /// Public keys for age encryption (`age1…`), for snapshots in a bucket. The provider encrypts the snapshot for
-        /// these keys before the upload. Snapshots that are already in the bucket stay as they are. Required for a
-        /// bucket, unless `plaintext` is true.
+        /// The public age keys (`age1…`) for which the provider encrypts a snapshot before it uploads it to a bucket.
+        /// Required for a bucket, unless `plaintext` is true.
         pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
-        /// Confirms that snapshots in a bucket without `age_recipients` are meant to be unencrypted. Default: false.
+        /// Set it to true to store snapshots in a bucket unencrypted, without `age_recipients`. Default: false.
         plaintext: bool,
-        /// The server whose member the snapshot is taken from. A member that is named here is used even after quorum
-        /// loss. Default: a healthy voting member that has caught up and is not the leader. Removing it takes no new
-        /// snapshot.
+        /// The server to take the snapshot from. Naming a server also allows a snapshot after quorum loss. Default: a
+        /// healthy follower that is up to date.
         member: String [optional_computed, use_state_for_unknown],
         /// Arbitrary values. When one of them changes, the next apply takes a new snapshot.
         triggers: BTreeMap<String, String>,
-        /// When this resource is destroyed, `keep` (the default) keeps the file, and `delete` deletes it.
+        /// What a destroy does with the snapshot file: `keep` or `delete`. Default: `keep`.
         on_destroy: String [default("keep"), check(|value| checks::check_on_destroy(value, "keep", "delete"))],
         /// The path of the snapshot file.
         id: String [computed, use_state_for_unknown],

@@ -24,28 +24,29 @@ attributes! {
         pub(super) private_key_passphrase: Option<String> [sensitive],
         /// The user's password. Environment: `ETCD_SSH_PASSWORD`.
         pub(super) password: Option<String> [sensitive],
-        /// Whether to use the ssh-agent at `SSH_AUTH_SOCK`. Default: true if there is an agent and no key or password
-        /// is set, and also if the configured key is a public key, or needs a passphrase that is not set. Environment:
-        /// `ETCD_SSH_AGENT`.
+        /// Whether to use the ssh-agent at `SSH_AUTH_SOCK`. By default, the provider uses the agent if you set neither
+        /// a key nor a password. It also uses the agent if your key is a public key, or is encrypted and you set no
+        /// passphrase. Environment: `ETCD_SSH_AGENT`.
         pub(super) agent: Option<bool>,
-        /// Whether the agent may offer only the key that `private_key` or `private_key_file` names. Default: true if
-        /// that key is a public key, or is the reason the agent is used. Environment: `ETCD_SSH_IDENTITIES_ONLY`.
+        /// Whether the ssh-agent may offer only the key in `private_key` or `private_key_file`. Default: true if that
+        /// key is a public key, or if the provider uses the agent because the key's passphrase is not set. Environment:
+        /// `ETCD_SSH_IDENTITIES_ONLY`.
         pub(super) identities_only: Option<bool>,
         /// The path of the known_hosts file. Default: `~/.ssh/known_hosts` and `/etc/ssh/ssh_known_hosts`. Environment:
         /// `ETCD_SSH_KNOWN_HOSTS_FILE`.
         pub(super) known_hosts_file: Option<String>,
-        /// An OpenSSH client configuration file, such as `~/.ssh/config`. It supplies the settings that neither the
-        /// provider's nor the server's `ssh` sets. Environment: `ETCD_SSH_CONFIG_FILE`.
+        /// An OpenSSH client configuration file, such as `~/.ssh/config`. The `ssh` settings of the provider and of
+        /// each server override it. Environment: `ETCD_SSH_CONFIG_FILE`. Default: none.
         pub(super) config_file: Option<String>,
-        /// How host keys are checked. `strict` (the default): a host key must be in `known_hosts_file` or in
-        /// `ssh.host_key` of the server. `accept_new`: the first key that a server or its bastion presents is trusted
-        /// and pinned in the server's state. Environment: `ETCD_SSH_HOST_KEY_CHECKING`.
+        /// How host keys are checked. With `strict`, a server's key must be in `known_hosts_file` or in the server's
+        /// `ssh.host_key`. With `accept_new`, the provider trusts the first key that a server or bastion presents, and
+        /// pins it in the state. Environment: `ETCD_SSH_HOST_KEY_CHECKING`. Default: `strict`.
         pub(super) host_key_checking: Option<String>,
-        /// How long a connection and its login may take, from `1s` to `1h`. Default: `15s`. Shorter limits still apply:
-        /// 5 s for TCP, 30 s for one attempt, and that of the step, such as 20 s for a refresh.
+        /// How long connecting and logging in may take, from `1s` to `1h`. A higher value doesn't lift the fixed
+        /// limits: 5 s to open the TCP connection, 30 s for one attempt, and 20 s during a refresh. Default: `15s`.
         pub(super) connect_timeout: Option<String>,
-        /// How often the provider sends a keep-alive message, from `2s` to `1h`, such as `15s` (the default). The
-        /// provider closes the connection after three unanswered messages.
+        /// How often the provider sends a keep-alive message, from `2s` to `1h`. It closes the connection after three
+        /// unanswered messages. Default: `15s`.
         pub(super) keep_alive: Option<String>,
         /// How the user becomes root.
         pub(super) sudo: Option<SudoConfig>,
@@ -53,8 +54,8 @@ attributes! {
         pub(super) host: Option<String> [required, nullable],
         /// The bastion's host key, as a line such as `ssh-ed25519 AAAA…`. If it is set, no other key is accepted.
         pub(super) host_key: Option<String>,
-        /// A bastion (jump host) for all connections. It never gets the password of `ssh`. It gets the key and agent of
-        /// `ssh` only if it has no credentials of its own.
+        /// A bastion (jump host) for all connections. If you give the bastion no credentials of its own, the provider
+        /// logs in to it with the key or agent of `ssh`, but never with `ssh.password`. Default: none.
         pub(super) bastion: Option<Box<SshConfig>>,
     } + {
         #[serde(skip)]
@@ -66,8 +67,7 @@ attributes! {
     pub struct SudoConfig {
         /// Whether to use sudo if the SSH user is not root. Default: true.
         pub(super) enabled: Option<bool>,
-        /// The user's password, if sudo asks for one. It is sent over standard input. Environment:
-        /// `ETCD_SSH_SUDO_PASSWORD`.
+        /// The user's password, if sudo asks for one. Environment: `ETCD_SSH_SUDO_PASSWORD`.
         pub(super) password: Option<String> [sensitive],
     }
 }

@@ -21,22 +21,22 @@ pub(super) fn schema() -> Schema {
 attributes! {
     /// The attributes of the data source `etcd_cluster_status`.
     pub(super) struct StatusAttributes as STATUS {
-        /// The cluster: `etcd_cluster.<name>` or `etcd_k3s_cluster.<name>`. Its private keys and the token of k3s are
-        /// not stored in the state of this block.
+        /// The cluster: `etcd_cluster.<name>` or `etcd_k3s_cluster.<name>`. This block doesn't store the cluster's
+        /// private keys or k3s' token.
         cluster: ClusterModel [required, nested([cluster_argument_with_ca_attributes(vec![CA.certificate().optional_input_schema()]), embedded_etcd_attributes()].concat())],
         /// How long each server and its member may take to respond, from `1s` to `7d`. All servers are queried in
         /// parallel. Default: `10s`.
         timeout: String [check(timeouts::check_timeout)],
-        /// Whether to show values that change with use: `raft_index`, `raft_applied_index`, `db_size`,
-        /// `db_size_in_use`, and connections from non-members in `rejected`. Default: false, so that each read of a
-        /// healthy cluster gives the same result.
+        /// Whether to report values that change all the time: `raft_index`, `raft_applied_index`, `db_size`,
+        /// `db_size_in_use`, and rejected connections from non-members. Default: false, so that each read of a healthy
+        /// cluster gives the same result.
         counters: bool,
         /// The cluster's name.
         id: String [computed],
         /// Whether the cluster has a quorum, a write passes, and `problems` is empty. Null if `has_quorum` is null.
         healthy: bool [computed],
-        /// Whether a majority of the voting members is healthy. Null if the servers that were not reached may hold or
-        /// complete a quorum.
+        /// Whether a majority of the voting members is healthy. Null if the answer depends on servers that the provider
+        /// could not reach.
         has_quorum: bool [computed],
         /// The problems of the cluster, one sentence each.
         problems: Vec<String> [computed],
@@ -79,8 +79,8 @@ attributes! {
         reachable: bool [computed],
         /// The state of the member's service, as systemd names it: `active`, `failed`, `inactive`.
         service: String [computed],
-        /// Whether the member is part of a quorum: a linearizable read through it succeeded. For a learner, whether it
-        /// responds and has a leader. Null if the server was not reached.
+        /// Whether a linearizable read through the member succeeded. A learner is healthy if it responds and has a
+        /// leader. Null if the server was not reached.
         healthy: bool [computed],
         /// Why the member is not healthy, or could not be queried. Null if it is healthy.
         error: String [computed],
@@ -106,8 +106,8 @@ attributes! {
         db_size_in_use: i64 [computed],
         /// The database quota in bytes. At that size etcd refuses writes.
         quota: i64 [computed],
-        /// How long the member's disk takes to sync the write-ahead log, in ms, rounded to 10 (or less), 32, 100, 320
-        /// or 1000. It is the mean since the member started, or the current value if the disk is slow now.
+        /// How long the member's disk takes to sync the write-ahead log, in ms, rounded to 10, 32, 100, 320 or 1000. It
+        /// is the mean since the member started. While the disk is slow, it is the current value instead.
         wal_fsync_ms: f64 [computed],
         /// The member's alarms: `NOSPACE` or `CORRUPT`.
         alarms: Vec<String> [computed],
@@ -117,9 +117,8 @@ attributes! {
         clock_offset_ms: i64 [computed],
         /// The uncertainty of `clock_offset_ms`: half a round trip, in ms, in steps of 500.
         clock_uncertainty_ms: i64 [computed],
-        /// Connections that the member rejected on its peer port within the last 10 minutes, according to its log.
-        /// While all its peers are connected, such connections come from non-members, and are shown only with
-        /// `counters`.
+        /// The connections that the member rejected on its peer port in the last 10 minutes. While all its peers are
+        /// connected, rejections concern only non-members, and you see them only with `counters = true`.
         rejected: Vec<RejectedConnections> [computed],
         /// The scheduled snapshots that the server takes (`snapshots` of `etcd_member`). Null if it takes none.
         snapshots: SnapshotsStatus [computed],
@@ -157,13 +156,11 @@ attributes! {
         /// The source address of the connection, as `to` sees it. Behind a NAT it may differ from the address at which
         /// other servers reach `from`. Null if it is not known.
         source_address: String [computed],
-        /// The round-trip time in ms, rounded to steps that are about 25% apart, and at least 1. It is measured with
-        /// three TCP handshakes. Through an SSH link, or without bash and `ss`, it comes from etcd's probes, whose
-        /// value is too low in the first few minutes. If the value is close to the preflight's measurement, that
-        /// measurement is shown.
+        /// The round-trip time in ms, at least 1, and rounded to steps about 25% apart. The value is too low in a
+        /// member's first minutes if the connection goes through an SSH link, or if the server lacks bash and `ss`.
         rtt_ms: f64 [computed],
-        /// The packet loss from `from` to `to` since the connections were opened, in percent, rounded down. It is 0
-        /// until `from` has sent 500 packets. Null if `from` has no `ss`.
+        /// The packet loss since the connections were opened, in percent, rounded down. It is 0 until the server `from`
+        /// has sent 500 packets, and null if that server lacks `ss`.
         loss_percent: f64 [computed],
         /// How many times `from` has lost its stream to `to` since it started.
         lost_streams: i64 [computed],

@@ -52,8 +52,7 @@ attributes! {
         /// The SSH host key of the server's bastion, pinned at the first connection. It includes the bastion's name, as
         /// in a known_hosts file. Null without a bastion.
         bastion_host_key: String [computed, use_state_for_unknown],
-        /// A value that changes when an apply finds that the server is a new machine. The change makes Terraform update
-        /// the cluster and the member in the same apply. It may be null until the machine is first replaced.
+        /// Internal. Changes when the server turns out to be a new machine.
         machine_revision: String [computed, use_state_for_unknown],
         /// The operating system of the server.
         os: String [computed, use_state_for_unknown],
@@ -61,11 +60,10 @@ attributes! {
         arch: String [computed, use_state_for_unknown],
         /// The init system of the server: `systemd` or `openrc`.
         init_system: String [computed, use_state_for_unknown],
-        /// The settings of systemd's sandbox that the machine can't apply, as in some containers. Services run without
-        /// these settings. With OpenRC the value is `["all"]`. Null if nothing is omitted.
+        /// The systemd sandbox settings that this machine doesn't support, as in some containers. The provider's
+        /// services run without them. The value is `["all"]` with OpenRC, and null if all settings work.
         sandbox_omits: Vec<String> [computed, use_state_for_unknown],
-        /// The IP addresses on the server's interfaces. Addresses on the loopback interface are omitted, except
-        /// `private_address`.
+        /// The IP addresses on the server's interfaces, except loopback, link-local and temporary ones.
         addresses: Vec<String> [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long to wait for a new machine to become ready. Default: `5m`."),

@@ -4,7 +4,7 @@ use super::{CheckEvaluator, PreflightCheck, PreflightIssue, PreflightMeasurement
 
 pub(super) const CHECK: PreflightCheck = PreflightCheck {
     name: "clock",
-    description: "Whether the preflight compares the servers' clocks. More than 1 s off is a warning, more than 10 s an error. Default: true.",
+    description: "Whether the preflight compares the servers' clocks. Default: true.",
     probe_script: None,
     evaluator: CheckEvaluator::WholeCluster(check_clocks),
 };

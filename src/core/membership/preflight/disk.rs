@@ -7,8 +7,7 @@ use super::{
 
 pub const CHECK: PreflightCheck = PreflightCheck {
     name: "disk",
-    description: "Whether the preflight checks the disk of the data directory. Less than 256 MiB free or synchronous writes above 100 ms are errors. \
-        Less than 2 GiB free or writes above 10 ms are warnings. Default: true.",
+    description: "Whether the preflight checks the speed and the free space of the data directory's disk. Default: true.",
     probe_script: Some(ProbeScript {
         script: include_str!("disk.sh"),
         shell_function: "measure_disk",

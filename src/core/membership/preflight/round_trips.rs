@@ -10,8 +10,8 @@ use super::{
 /// it off.
 pub const CHECK: PreflightCheck = PreflightCheck {
     name: "round_trips",
-    description: "Whether the preflight warns of long round trips (150 ms) and lost packets (0.5%). It also decides whether `heartbeat_interval` and \
-        `election_timeout` are derived from the measured round trips. Default: true.",
+    description: "Whether the preflight measures round trips and packet loss. If false, `heartbeat_interval` and `election_timeout` are not \
+        adapted to the round trips. Default: true.",
     probe_script: None,
     evaluator: CheckEvaluator::WholeCluster(check_round_trips),
 };
