@@ -3,6 +3,7 @@
 use crate::config::model::ca_checks::check_cas_are_separate;
 use crate::config::schema::cluster::CLUSTER;
 use crate::etcd::certificates::{CertificateInfo, parse_all, parse_revocation_entry};
+use crate::input::redact_private_keys;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::Value;
 
@@ -18,7 +19,7 @@ fn listed_cas(cluster: &Value) -> Vec<CertificateInfo> {
 
 /// Why an entry is not one CA's certificate. It never quotes the entry, which may be a key.
 fn find_problem(pem: &str) -> Option<String> {
-    if pem.contains("PRIVATE KEY") {
+    if redact_private_keys(pem) != pem {
         return Some("it has a private key, which would be stored in the state. Give only the certificate".to_owned());
     }
     match parse_all(pem).as_deref() {
