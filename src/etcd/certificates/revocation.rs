@@ -222,8 +222,10 @@ mod tests {
 
     #[test]
     fn a_decimal_number_is_refused() {
-        assert!(parse_revocation_entry(&"7".repeat(33)).unwrap_err().contains("decimal"));
-        for hexadecimal in ["7".repeat(32), "7".repeat(39) + "a", ["77"; 20].join(":")] {
+        assert!(parse_revocation_entry(&"7".repeat(17)).unwrap_err().contains("decimal"));
+        for hexadecimal in
+            ["7".repeat(16), format!("serial={}", "7".repeat(32)), "7".repeat(39) + "a", ["77"; 20].join(":")]
+        {
             assert!(parse_revocation_entry(&hexadecimal).is_ok(), "{hexadecimal}");
         }
     }
