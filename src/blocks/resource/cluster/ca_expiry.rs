@@ -3,7 +3,7 @@
 
 use time::OffsetDateTime;
 
-use super::certificate_authorities::{ROTATION_PHASE_BOTH_CAS_TRUSTED, ROTATION_PHASE_REISSUING_CERTS};
+use super::ca_rotation_phases::{ROTATION_PHASE_BOTH_CAS_TRUSTED, ROTATION_PHASE_REISSUING_CERTS};
 use crate::config::model::ca_checks::{CA_STATE_AND_CONFIG_FIELDS, CaOrigin, check_ca_validity};
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS};
 use crate::etcd::certificates::parse;

@@ -1,6 +1,6 @@
 //! Observes how far the servers are in a CA rotation.
 
-use super::certificate_authorities::{
+use super::ca_rotation_phases::{
     ROTATION_PHASE_BOTH_CAS_TRUSTED, ROTATION_PHASE_CERTS_REISSUED, ROTATION_PHASE_REISSUING_CERTS,
     ROTATION_PHASE_TRUSTING_BOTH_CAS,
 };

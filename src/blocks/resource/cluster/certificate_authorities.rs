@@ -6,6 +6,10 @@ use std::collections::BTreeSet;
 
 use time::OffsetDateTime;
 
+use super::ca_rotation_phases::{
+    ROTATION_PHASE_BOTH_CAS_TRUSTED, ROTATION_PHASE_CERTS_REISSUED, ROTATION_PHASE_REISSUING_CERTS,
+    ROTATION_PHASE_TRUSTING_BOTH_CAS,
+};
 use super::certificate_revocation::dropped_revocations_warning;
 use super::warnings::Warning;
 use crate::ambient::clock;
@@ -18,15 +22,6 @@ use crate::etcd::certificates::{Ca, CaPurpose, are_all_expired};
 use crate::input::{normalize_whitespace, text_before_unended_block};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::{Value, from_value, to_value};
-
-/// The value of `rotation` while the members are being restarted to trust both the old and the new CA.
-pub(super) const ROTATION_PHASE_TRUSTING_BOTH_CAS: &str = "trusting";
-/// The value of `rotation` once all members trust both the old and the new CA.
-pub(super) const ROTATION_PHASE_BOTH_CAS_TRUSTED: &str = "trusted";
-/// The value of `rotation` while the members' certificates are being reissued by the new CA.
-pub(super) const ROTATION_PHASE_REISSUING_CERTS: &str = "issuing";
-/// The value of `rotation` once all members' certificates come from the new CA.
-pub(super) const ROTATION_PHASE_CERTS_REISSUED: &str = "issued";
 
 /// What the plan of a rotation needs besides the cluster's attributes.
 #[derive(Default)]

@@ -5,6 +5,7 @@ mod advertise_to_clients;
 mod apply;
 mod bootstrap_status;
 mod ca_expiry;
+mod ca_rotation_phases;
 mod ca_rotation_progress;
 mod certificate_authorities;
 mod certificate_revocation;

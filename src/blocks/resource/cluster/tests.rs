@@ -3,7 +3,8 @@
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
 
-use super::certificate_authorities::{ROTATION_PHASE_REISSUING_CERTS, ROTATION_PHASE_TRUSTING_BOTH_CAS, plan_cas};
+use super::ca_rotation_phases::{ROTATION_PHASE_REISSUING_CERTS, ROTATION_PHASE_TRUSTING_BOTH_CAS};
+use super::certificate_authorities::plan_cas;
 use crate::config::model::ca_checks::{check_ca_private_key, check_cas};
 use crate::config::schema::cluster::{CA, CLUSTER_CAS};
 use crate::config::schema::member::MEMBER;
@@ -121,9 +122,13 @@ fn an_invalid_or_expiring_ca_is_reported() {
             |name| Value::object([("certificate", generate_certificate(name, None, true, days).pem.as_str().into())]);
         Value::object([("certificate_authorities", Value::object([("peer", kind("p")), ("client", kind("c"))]))])
     };
-    let (texts, refused) = ca_check_messages(&made_by_cluster(20), &Value::object([("tls", Value::Null)]));
-    assert!(texts.len() == 2 && texts[0].contains("ca_rotation") && !refused, "{texts:?}");
-    assert_eq!(ca_check_messages(&made_by_cluster(100), &Value::object([("tls", Value::Null)])).0.len(), 0);
+    let findings = |cluster| super::ca_expiry::check_cas_in_use(&cluster, &cluster, OffsetDateTime::now_utc());
+    let soon = findings(made_by_cluster(20));
+    assert!(
+        soon.iter().filter(|one| one.detail.contains("ca_rotation")).count() == 2 && !soon.has_errors(),
+        "{soon:?}"
+    );
+    assert!(findings(made_by_cluster(100)).is_empty());
 }
 
 #[test]
