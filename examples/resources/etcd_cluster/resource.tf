@@ -18,23 +18,16 @@ resource "etcd_server" "this" {
 resource "etcd_cluster" "main" {
   name    = "main"
   servers = etcd_server.this
-
-  # The provider checks all servers before it changes them. This switches one check off.
-  preflight = {
-    disk = false
-  }
 }
 
-# The address that each server uses to connect to each other server.
-output "addresses" {
-  value = { for name, member in etcd_cluster.main.members : name => member.peers }
+resource "etcd_member" "this" {
+  for_each = etcd_server.this
+  cluster  = etcd_cluster.main
+  server   = each.key
+  version  = "3.7.3"
 }
 
-# The preflight's measurements, and the timing that follows from them.
-output "timing" {
-  value = {
-    longest_round_trip_ms = etcd_cluster.main.measured.longest_round_trip_ms
-    heartbeat_interval    = etcd_cluster.main.heartbeat_interval
-    election_timeout      = etcd_cluster.main.election_timeout
-  }
+# The URLs for clients outside the cluster's networks.
+output "endpoints" {
+  value = etcd_cluster.main.endpoints.public
 }

@@ -18,7 +18,13 @@ resource "etcd_server" "this" {
 resource "etcd_k3s_cluster" "main" {
   name    = "main"
   servers = etcd_server.this
-  pool    = "198.18.77.0/24" # for members whose servers' private addresses are not unique
+}
+
+resource "etcd_k3s_server" "this" {
+  for_each = etcd_server.this
+  cluster  = etcd_k3s_cluster.main
+  server   = each.key
+  version  = "v1.36.3+k3s1"
 }
 
 # etcd knows its members by these addresses. They are the same on every server.
