@@ -20,7 +20,10 @@ resource "terraform_data" "greeting" {
     }
     command = <<-EOT
       umask 077
-      cd "$(mktemp -d)"
+      dir=$(mktemp -d)
+      trap 'rm -rf "$dir"' EXIT # deletes the private key, also if etcdctl fails
+      trap 'exit 1' HUP INT TERM
+      cd "$dir"
       printf %s "$CA" >ca.pem
       printf %s "$CERT" >cert.pem
       printf %s "$KEY" >key.pem
