@@ -42,9 +42,11 @@ use crate::config::refusals::refusal_applies_to_destroy;
 use crate::config::ssh_settings::{SSH, SshConfig, SshConfigError};
 use crate::fleet::repeated_plans::FirstPlanWarnings;
 use crate::fleet::servers::connections::{CaKeysModel, Connections};
+use crate::fleet::servers::original_servers;
 use crate::fleet::{run_notes, terraform_command};
 use crate::plugin::block::{
-    Context, Deferral, DynAction, DynDataSource, DynEphemeralResource, DynListResource, DynResource, Function, Provider,
+    Context, Deferral, DynAction, DynDataSource, DynEphemeralResource, DynListResource, DynResource, Function,
+    OriginalMap, Provider,
 };
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::schema::Schema;
@@ -184,6 +186,10 @@ impl Provider for EtcdProvider {
 
     fn on_refresh(&self) {
         run_notes::note_that_process_refreshed();
+    }
+
+    fn original_of(&self, cluster: &Value) -> OriginalMap {
+        original_servers::recorded(&self.connections, cluster)
     }
 
     fn on_change(&self, diagnostics: &mut Diagnostics) {

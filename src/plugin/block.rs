@@ -40,6 +40,15 @@ pub enum Deferral {
     PrerequisiteAbsent,
 }
 
+/// The map that a refresh renews in a remembered value, as the resource that owns the map has it.
+#[derive(Clone, Debug, Default)]
+pub struct OriginalMap {
+    /// The map in the refreshed state.
+    pub refreshed: Option<Value>,
+    /// The map in the plan. `None` if the copies can't wait for their next refresh.
+    pub planned: Option<Value>,
+}
+
 pub struct ReadRequest {
     pub state: Value,
     pub private: Vec<u8>,
@@ -331,6 +340,11 @@ pub trait Provider: Send + Sync {
 
     /// Called after the plan of a create or an update, with the state and the private state that it began with.
     fn on_plan(&self, _resource_type: &str, _prior: &Value, _private: &[u8], _diagnostics: &mut Diagnostics) {}
+
+    /// What this run knows of the original from which a remembered value was copied.
+    fn original_of(&self, _copy: &Value) -> OriginalMap {
+        OriginalMap::default()
+    }
 
     /// Called after each create, update, delete and action, whether it has failed or not.
     fn on_change(&self, _diagnostics: &mut Diagnostics) {}

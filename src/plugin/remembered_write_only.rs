@@ -9,6 +9,8 @@
 //! A state of schema version 0 has the value itself. A state upgrade has no private state, so
 //! [`move_values_to_carry_over_attributes`] puts the value into a sensitive attribute until the next refresh or change.
 
+pub(crate) mod renewal;
+
 use std::collections::BTreeMap;
 
 use serde_json::Value as Json;
@@ -207,12 +209,16 @@ fn reuse_or_format_revision_text(
 /// Formats a revision such as `main, 3 servers, 4f2a91c0`: the value's name, the number of entries in its maps of
 /// objects, and a digest of the whole value.
 fn format_revision_text(attribute: &Attribute, value: &Value, digits: usize) -> String {
-    let title = attribute
-        .kept_in_private_state
-        .and_then(|companions| value.entry(companions.revision_label_attribute).as_str());
+    let companions = attribute.kept_in_private_state;
+    let title = companions.and_then(|companions| value.entry(companions.revision_label_attribute).as_str());
+    // The count of a renewed map would become wrong, since a refresh keeps the text.
+    let is_counted = |nested: &&Attribute| {
+        matches!(nested.kind, AttributeKind::MapNested(_))
+            && companions.and_then(|companions| companions.renewed_map_attribute) != Some(nested.name)
+    };
     let mut parts: Vec<String> = title.map(str::to_owned).into_iter().collect();
     if let AttributeKind::SingleNested(attributes) = &attribute.kind {
-        for map in attributes.iter().filter(|nested| matches!(nested.kind, AttributeKind::MapNested(_))) {
+        for map in attributes.iter().filter(is_counted) {
             let count = value.entry(map.name).as_map().map_or(0, BTreeMap::len);
             let name = if count == 1 { map.name.trim_end_matches('s') } else { map.name };
             parts.push(format!("{count} {name}"));
@@ -288,17 +294,25 @@ pub(crate) fn move_values_to_carry_over_attributes(schema: &Schema, state: &mut 
     }
 }
 
-/// Keeps the stored carry-over attributes in a plan that changes nothing else, so that the plan stays empty.
-pub(crate) fn keep_carry_over_if_plan_is_empty(schema: &Schema, stored: &Value, planned: &mut Value) {
-    let carry_over_names: Vec<&str> = attributes_kept_in_private_state(schema)
-        .map(|(_, companions)| companions.state_upgrade_carry_over_attribute)
-        .collect();
-    if carry_over_names.iter().all(|name| stored.entry(name).is_null()) {
+/// Keeps the stored carry-over attributes in a plan that changes nothing else, so that the plan stays empty. With
+/// `keeps_revisions`, it does the same for the revisions.
+pub(crate) fn keep_companions_if_plan_is_empty(
+    schema: &Schema,
+    stored: &Value,
+    planned: &mut Value,
+    keeps_revisions: bool,
+) {
+    let names = attributes_kept_in_private_state(schema).flat_map(|(_, companions)| {
+        let revision = keeps_revisions.then_some(companions.revision_text_attribute);
+        revision.into_iter().chain([companions.state_upgrade_carry_over_attribute])
+    });
+    let stored_names: Vec<&str> = names.filter(|name| !stored.entry(name).is_null()).collect();
+    if stored_names.is_empty() {
         return;
     }
 
     let mut candidate = planned.clone();
-    for name in carry_over_names {
+    for name in stored_names {
         candidate.set_entry(name, stored.entry(name).clone());
     }
     if plan::values_equal(&object_type_of_attributes(&schema.attributes), stored, &candidate) {

@@ -61,6 +61,9 @@ pub struct CompanionAttributeNames {
     pub state_upgrade_carry_over_attribute: &'static str,
     /// The nested attribute that is remembered with the value, but whose changes cause no update.
     pub attribute_whose_changes_are_ignored: &'static str,
+    /// The nested map that a refresh renews from its original, so that its changes need no update
+    /// (`super::remembered_write_only::renewal`).
+    pub renewed_map_attribute: Option<&'static str>,
 }
 
 /// Checks a value that is neither null nor unknown. The diagnostic gets the attribute's path.

@@ -18,6 +18,7 @@ pub(crate) fn schema() -> Schema {
         revision_text_attribute: "place_revision",
         state_upgrade_carry_over_attribute: "place_carried",
         attribute_whose_changes_are_ignored: "weather",
+        renewed_map_attribute: None,
     };
     let place = vec![
         Attribute::string("name").required().requires_replace(),

@@ -3,7 +3,7 @@
 use crate::config::field::Field;
 use crate::config::model::cluster;
 use crate::config::model::mocked_ports::cluster_without_mocked_ports;
-use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
+use crate::config::model::write_only_cluster_argument::with_cluster_whose_servers_are_renewed;
 use crate::config::schema::durations::SNAPSHOT_MAX_AGE_RANGE;
 use crate::config::schema::snapshot::SNAPSHOT;
 pub use crate::config::schema::snapshot::SnapshotModel;
@@ -36,7 +36,7 @@ pub fn schema() -> Schema {
         version: 0,
         description: "A snapshot of an etcd cluster in a bucket, or on the machine that runs Terraform. The provider takes it from one healthy \
             member over SSH, and verifies it.",
-        attributes: with_cluster_kept_in_private_state(SNAPSHOT.attributes()),
+        attributes: with_cluster_whose_servers_are_renewed(SNAPSHOT.attributes()),
     }
 }
 

@@ -23,6 +23,7 @@ const CLUSTER_ARGUMENT_COMPANION_NAMES: CompanionAttributeNames = CompanionAttri
     revision_text_attribute: REFERENCE.cluster_revision().attribute_name(),
     state_upgrade_carry_over_attribute: REFERENCE.cluster_carried_over().attribute_name(),
     attribute_whose_changes_are_ignored: CLUSTER.measured().attribute_name(),
+    renewed_map_attribute: None,
 };
 
 /// Marks `cluster` among a resource's attributes as remembered in private state, and adds the attributes of
@@ -39,9 +40,22 @@ pub fn with_cluster_kept_in_private_state(attributes: Vec<Attribute>) -> Vec<Att
     attributes.into_iter().map(mark_cluster).chain(companions).collect()
 }
 
-/// Like [`with_cluster_kept_in_private_state`], for a resource of which no state has the value of `cluster`.
-pub fn with_cluster_only_in_private_state(attributes: Vec<Attribute>) -> Vec<Attribute> {
+/// Like [`with_cluster_kept_in_private_state`], for a resource that needs the servers only to reach etcd. Its refresh
+/// renews them, so their changes don't show in its plan.
+///
+/// A client certificate is no such resource: its delete has to reach every server, and Terraform refreshes a removed
+/// block before the cluster.
+pub fn with_cluster_whose_servers_are_renewed(attributes: Vec<Attribute>) -> Vec<Attribute> {
     let mut attributes = with_cluster_kept_in_private_state(attributes);
+    for companions in attributes.iter_mut().filter_map(|attribute| attribute.kept_in_private_state.as_mut()) {
+        companions.renewed_map_attribute = Some(CLUSTER.servers().attribute_name());
+    }
+    attributes
+}
+
+/// Like [`with_cluster_whose_servers_are_renewed`], for a resource of which no state has the value of `cluster`.
+pub fn with_cluster_only_in_private_state(attributes: Vec<Attribute>) -> Vec<Attribute> {
+    let mut attributes = with_cluster_whose_servers_are_renewed(attributes);
     attributes.retain(|attribute| attribute.name != REFERENCE.cluster_carried_over().attribute_name());
     attributes
 }

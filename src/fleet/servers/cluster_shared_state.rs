@@ -12,6 +12,7 @@ use crate::core::membership::member_state::MemberState;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::reconcile::pauses::PauseCounter;
 use crate::etcd::api::{HttpPageClient, MemberApi, RunningClientPortLookup};
+use crate::plugin::block::OriginalMap;
 
 pub(super) struct ClusterSharedState {
     pub session: Arc<ClusterSession>,
@@ -20,12 +21,18 @@ pub(super) struct ClusterSharedState {
     pub etcd_connections_by_trusted_cas: HashMap<Option<String>, Arc<SharedEtcdConnection>>,
     /// The SSH routes that the cluster's plan changes, by server.
     pub planned_routes: BTreeMap<String, SshOverrides>,
+    pub original_servers: OriginalMap,
 }
 
 impl Default for ClusterSharedState {
     fn default() -> Self {
         let session = Arc::new(ClusterSession::new(PauseCounter::new(pauses::count)));
-        Self { session, etcd_connections_by_trusted_cas: HashMap::new(), planned_routes: BTreeMap::new() }
+        Self {
+            session,
+            etcd_connections_by_trusted_cas: HashMap::new(),
+            planned_routes: BTreeMap::new(),
+            original_servers: OriginalMap::default(),
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::reconcile::deadline::Deadline;
 use crate::fleet::newest_terraform_objects::NewestTerraformObjects;
 use crate::host::{ConnectError, ConnectOptions, Host, HostKey, SshConnectionPool, SshTarget};
-use crate::plugin::block::Deferral;
+use crate::plugin::block::{Deferral, OriginalMap};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::Value;
@@ -205,6 +205,7 @@ impl Connections {
             cluster.session.reset_for_new_terraform_run();
             cluster.etcd_connections_by_trusted_cas.clear();
             cluster.planned_routes.clear();
+            cluster.original_servers = OriginalMap::default();
         }
         if let Ok(configured) = self.configured_state() {
             configured.newest_terraform_objects.mark_new_terraform_run();

@@ -9,6 +9,7 @@ pub mod dialing;
 pub mod machine_identity;
 pub mod mounts;
 pub mod new_paths;
+pub mod original_servers;
 pub mod parallel;
 pub mod planned_routes;
 pub mod ports_in_use;

@@ -7,6 +7,7 @@ const SAMPLE_COMPANION_NAMES: CompanionAttributeNames = CompanionAttributeNames 
     revision_text_attribute: "place_revision",
     state_upgrade_carry_over_attribute: "place_carried",
     attribute_whose_changes_are_ignored: "weather",
+    renewed_map_attribute: None,
 };
 
 fn schema() -> Schema {

@@ -199,12 +199,14 @@ impl Service {
         self.provider.on_refresh();
         self.note_client_capabilities(request.client_capabilities);
         let state = entry.decode("state", request.current_state.as_ref())?;
-        let restored_state =
+        let mut restored_state =
             remembered_write_only::restore_values_from_private_state(&entry.schema, state.clone(), &request.private);
         if let Some(name) = restored_state.attribute_with_lost_value {
             return entry.refresh_response_for_lost_value(state, request, name);
         }
 
+        let original_of = |copy: &Value| self.provider.original_of(copy);
+        remembered_write_only::renewal::renew(&entry.schema, &mut restored_state.state, original_of);
         let prior = restored_state.state.clone();
         let block = Arc::clone(&entry);
         let task = move |provider: Arc<dyn Provider>, context| {

@@ -8,6 +8,7 @@ pub(crate) mod deposed;
 mod drift;
 mod http_listener;
 mod idle_joins;
+mod idle_resources;
 mod imported_twice;
 pub(crate) mod instances;
 mod join_order;

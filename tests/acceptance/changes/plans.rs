@@ -52,11 +52,16 @@ fn rewrite_state_instances(
     Ok(fs::write(file, serde_json::to_vec(&state)?)?)
 }
 
-/// Rewrites a resource instance as an earlier provider wrote it, which did not keep the cluster in private state.
-fn to_legacy_instance_state(instance: &mut Value) -> Result<()> {
+/// The write-only values in the private state of a resource instance, and the rest of that private state.
+pub(super) fn remembered_values(instance: &Value) -> Result<(Value, Vec<u8>)> {
     let private = STANDARD.decode(instance["private"].as_str().unwrap_or_default())?;
     let (kept, own) = private_state_format::decode(&private);
-    let kept = serde_json::to_value(kept)?;
+    Ok((serde_json::to_value(kept)?, own))
+}
+
+/// Rewrites a resource instance as an earlier provider wrote it, which did not keep the cluster in private state.
+fn to_legacy_instance_state(instance: &mut Value) -> Result<()> {
+    let (kept, own) = remembered_values(instance)?;
     ensure!(kept["cluster"].is_object(), "nothing is remembered");
     ensure!(!kept.to_string().contains("PRIVATE KEY"), "a private key is kept in {}", instance["private"]);
     instance["private"] = STANDARD.encode(own).into();

@@ -9,7 +9,7 @@ use crate::blocks::keys_and_auth::{
     plan_id_and_replacement, refresh_response, send_auth_calls,
 };
 use crate::config::model::random::random_hex_token;
-use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
+use crate::config::model::write_only_cluster_argument::with_cluster_whose_servers_are_renewed;
 use crate::config::schema::access::AUTH;
 use crate::core::access::{self, Owner};
 use crate::etcd::api::MemberApi;
@@ -127,7 +127,7 @@ impl Resource for AuthResource {
             version: 0,
             description: "Enables authentication and role-based access control (RBAC) on a cluster while this resource exists. A client may then do \
                 only what the roles of its user allow.",
-            attributes: with_cluster_kept_in_private_state(AUTH.attributes()),
+            attributes: with_cluster_whose_servers_are_renewed(AUTH.attributes()),
         }
     }
 

@@ -51,7 +51,7 @@ use crate::config::schema::timeouts;
 use crate::core::reconcile::cleanup::clean_up_all_servers;
 use crate::fleet::members::member_removal::unreached_quorum;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::unreachable;
+use crate::fleet::servers::{original_servers, unreachable};
 use crate::plugin::block::{
     ApplyRequest, ApplyResponse, Context, ImportRequest, ImportResponse, PlanRequest, PlanResponse, ReadRequest,
     ReadResponse, Resource,
@@ -130,7 +130,9 @@ impl Resource for ClusterResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let refusals = self.connections.check_ssh_settings_of_cluster(&request.config);
+        let prior = request.prior.clone();
         let mut response = self.make_plan(request).await;
+        original_servers::record_plan(&self.connections, &prior, &response.planned);
         response.diagnostics.append(refusals);
         response
     }
@@ -150,6 +152,7 @@ impl Resource for ClusterResource {
 
     async fn read(&self, _context: &Context, mut request: ReadRequest) -> ReadResponse {
         cluster_destroy_notes::record_refresh(&request.state);
+        original_servers::record_refresh(&self.connections, &request.state);
         certificate_authorities::repair_damaged_ca_pems_in_state(&mut request.state);
         let mut diagnostics = Diagnostics::new();
         let topology = model::topology(&request.state, &Path::root(), &mut diagnostics);
@@ -183,6 +186,7 @@ impl Resource for ClusterResource {
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
         let timeout =
             timeouts::valid_timeout_or_default(&request.planned, CLUSTER.timeouts().update(), DEFAULT_APPLY_TIMEOUT);
+        original_servers::forget(&self.connections, &request.prior);
         apply::create_or_update(&self.connections, request, timeout).await
     }
 

@@ -11,7 +11,7 @@ use crate::blocks::keys_and_auth::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, delete_or_forget, import, is_auth_enabled, plan_destroy,
     plan_id_and_replacement, refresh_response, send_auth_calls,
 };
-use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
+use crate::config::model::write_only_cluster_argument::with_cluster_whose_servers_are_renewed;
 use crate::config::schema::access::ROLE;
 use crate::core::access::{self, Permissions};
 use crate::etcd::api::MemberApi;
@@ -144,7 +144,7 @@ impl Resource for RoleResource {
             version: 0,
             description: "An etcd role: key ranges, and the access that the role's users have to them. It applies while authentication (RBAC) is \
                 enabled with `etcd_auth`.",
-            attributes: with_cluster_kept_in_private_state(ROLE.attributes()),
+            attributes: with_cluster_whose_servers_are_renewed(ROLE.attributes()),
         }
     }
 

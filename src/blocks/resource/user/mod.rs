@@ -12,7 +12,7 @@ use crate::blocks::keys_and_auth::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, delete_or_forget, import, is_auth_enabled, plan_destroy,
     plan_id_and_replacement, refresh_response, send_auth_calls,
 };
-use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
+use crate::config::model::write_only_cluster_argument::with_cluster_whose_servers_are_renewed;
 use crate::config::schema::access::USER;
 use crate::core::access;
 use crate::etcd::api::MemberApi;
@@ -116,7 +116,7 @@ impl Resource for UserResource {
             version: 0,
             description: "An etcd user, who logs in with a client certificate that has the user's name as common name, or with a password. The \
                 user's roles apply while authentication (RBAC) is enabled with `etcd_auth`.",
-            attributes: with_cluster_kept_in_private_state(USER.attributes()),
+            attributes: with_cluster_whose_servers_are_renewed(USER.attributes()),
         }
     }
 

@@ -10,7 +10,7 @@ use crate::path::Path;
 use crate::plan;
 use crate::proto::tfplugin6 as pb;
 use crate::proto::tfplugin6::{apply_resource_change, plan_resource_change};
-use crate::remembered_write_only::{SavedWriteOnlyValues, StateWithSavedValues};
+use crate::remembered_write_only::{SavedWriteOnlyValues, StateWithSavedValues, renewal};
 use crate::rpc_handlers::catalog::ResourceEntry;
 use crate::rpc_handlers::{Service, encode_deferral};
 use crate::schema::{Schema, null_attribute_error};
@@ -101,8 +101,10 @@ impl Service {
         }
 
         let planned_identity = entry.identity_from_state(&*self.provider, &response.planned)?;
+        let original_of = |copy: &Value| self.provider.original_of(copy);
+        let can_wait = renewal::can_wait_for_refresh(schema, prior_state, &response.planned, original_of);
         self.terraform_client.strip_write_only_from_plan(entry, &mut response.planned, prior_state);
-        remembered_write_only::keep_carry_over_if_plan_is_empty(schema, stored_state, &mut response.planned);
+        remembered_write_only::keep_companions_if_plan_is_empty(schema, stored_state, &mut response.planned, can_wait);
         let to_visible_path = |path| self.terraform_client.path_visible_to_terraform(entry, path);
         Ok(plan_resource_change::Response {
             planned_state: Some(entry.encode("planned state", &response.planned)?),
