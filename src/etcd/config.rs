@@ -204,6 +204,13 @@ fn put_member_options(file: &mut YamlWriter, config: &MemberConfig) {
     file.put("election-timeout", config.election_timeout_ms.into());
 }
 
+/// The options of a configuration file as JSON, or the file's text if it can't be parsed. Terraform prints a changed text
+/// whole, but folds what stays the same in JSON. JSON is YAML, so whatever reads the file reads this too.
+#[must_use]
+pub fn options_as_json(file: &str) -> String {
+    super::yaml::parse_options(file).map_or_else(|_| file.to_owned(), |options| Value::Object(options).to_string())
+}
+
 /// Whether a member with this configuration file checks a certificate revocation list.
 #[must_use]
 pub fn names_revocation_list(configuration: &str) -> bool {

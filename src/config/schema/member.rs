@@ -81,7 +81,8 @@ attributes! {
         client_url: String [computed, use_state_for_unknown],
         /// The `initial-cluster` of the member: the peer URLs, with the addresses that its server uses.
         initial_cluster: String [computed, use_state_for_unknown],
-        /// The member's configuration file, as it is on the server.
+        /// The options in the member's configuration file on the server, as JSON. If the file can't be parsed, this is
+        /// its text.
         pub configuration: Option<String> [computed, use_state_for_unknown, verbatim],
         /// The state of the member's service. Besides `running`, `stopped` and `failed`, it can be `restarting` (etcd
         /// crashes repeatedly), `silent` (etcd doesn't respond, although the other members have a quorum) or `learner`

@@ -144,3 +144,15 @@ fn the_users_options_are_read_back() {
         );
     }
 }
+
+#[test]
+fn a_file_and_its_json_have_the_same_options() {
+    let file = render_with_options("3.6.14", &[("cipher-suites", "A,B"), ("quota-backend-bytes", "4294967296")]);
+    for file in [file.replace('\n', "\r\n"), format!("{file}odd: \"\\e\\x7f\\N: # \\\"\"\n")] {
+        let json = options_as_json(&file);
+        assert!(serde_json::from_str::<Value>(&json).is_ok(), "{json}");
+        assert_eq!(options_as_json(&json), json);
+        assert!(!needs_restart::is_restart_needed(&file, &json));
+    }
+    assert_eq!(options_as_json("name: [a1"), "name: [a1");
+}

@@ -233,7 +233,7 @@ fn check_repair_restarts_keep_quorum(cluster: &DriftedCluster<'_>) -> Result<()>
     let b1 = changes.remove(&member_address("b1")).unwrap_or_default();
     ensure!(changes.is_empty(), "{changes:#?}");
     ensure!(a1.keys().eq(["configuration"]), "{a1:#?}");
-    ensure!(a1["configuration"].0.as_str().is_some_and(|text| text.contains("heartbeat-interval: 150")), "{a1:#?}");
+    ensure!(a1["configuration"].0.as_str().is_some_and(|text| text.contains("\"heartbeat-interval\":150")), "{a1:#?}");
     ensure!(b1.keys().eq(["drift"]), "{b1:#?}");
     ensure!(b1["drift"].0 == serde_json::json!({"/etc/systemd/system/etcd-main.service": "differs"}), "{b1:#?}");
     let c1 = cluster.run_on("c1", "systemctl show -p MainPID etcd-main")?;

@@ -16,7 +16,7 @@ use crate::config::schema::cluster::{CLUSTER, check_advertise_to_clients};
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::{ClusterName, ServerName, Topology};
-use crate::etcd::config::needs_restart;
+use crate::etcd::config::{needs_restart, options_as_json};
 use crate::etcd::layout::{Layout, data_dir_in_package_dir};
 use crate::etcd::release::{Arch, built_in_checksum};
 use crate::etcd::version::Version;
@@ -237,7 +237,7 @@ fn plan_configuration(planned: &mut Value, topology: &Topology, diagnostics: &mu
     };
     let topology = topology.clone();
     match render_configs(&DecodedMember { member, topology, layout, version }) {
-        Ok(configs) => planned.set(MEMBER.configuration(), configs.for_normal_start),
+        Ok(configs) => planned.set(MEMBER.configuration(), options_as_json(&configs.for_normal_start)),
         Err(error) => diagnostics
             .push(Diagnostic::error("The member's configuration is not valid", error.to_string()).at(MEMBER.config())),
     }

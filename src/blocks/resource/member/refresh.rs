@@ -25,6 +25,7 @@ use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::membership::settling::AFFECTED_MINOR;
 use crate::core::membership::terraform::object_id::is_superseded_by_newer_object;
 use crate::etcd::certificates::{ExpiringSerials, parse};
+use crate::etcd::config::options_as_json;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrow_certificate::client_of_server;
 use crate::fleet::members::preconnect::{self, PreconnectedQueryOutcome};
@@ -168,7 +169,7 @@ fn may_run_affected_version(state: &Value, decoded: &DecodedMember) -> bool {
 
 /// Sets the attributes that the server itself reports.
 fn record_installation(state: &mut Value, decoded: &DecodedMember, observed: &ObservedMemberServer) {
-    state.set(MEMBER.configuration(), observed.config_file_contents.clone());
+    state.set(MEMBER.configuration(), observed.config_file_contents.as_deref().map(options_as_json));
     state.set(MEMBER.tcp_retries2(), observed.tcp_retries2);
     let service = match observed.service.state {
         _ if observed.cluster_token.is_none() && observed.pre_adoption_service_is_running() => ServiceState::Running,

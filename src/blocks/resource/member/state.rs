@@ -14,6 +14,7 @@ use crate::config::schema::cluster::MEASURED;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::etcd::certificates::{ExpiringSerials, parse};
+use crate::etcd::config::options_as_json;
 use crate::plugin::value::Value;
 
 pub(super) fn state_after_apply(
@@ -32,7 +33,7 @@ pub(super) fn state_after_apply(
             state.set(name, id);
         }
     }
-    state.set(MEMBER.configuration(), outcome.rendered_etcd_config.as_str());
+    state.set(MEMBER.configuration(), options_as_json(&outcome.rendered_etcd_config));
     ServiceState::Running.set_as_service_attribute_of(&mut state);
     state.set(MEMBER.drift(), BTreeMap::new());
     if state.get(MEMBER.certificate_expiry()).is_unknown() {
