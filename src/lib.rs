@@ -29,6 +29,3 @@ pub use terraform_provider_etcd_ambient as ambient;
 pub use terraform_provider_etcd_core as core;
 pub use terraform_provider_etcd_input as input;
 pub use terraform_provider_etcd_plugin as plugin;
-
-#[cfg(test)]
-mod tests;

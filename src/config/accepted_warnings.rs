@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
-use crate::config::schema::warnings::ValueWarning;
+use crate::config::schema::warnings;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -67,7 +67,7 @@ fn codes(attribute: &Value) -> impl Iterator<Item = &str> {
 pub(super) fn check(attribute: &Value) -> Option<Diagnostic> {
     let unknown_code = codes(attribute).find(|code| Choice::of(code).is_none())?;
     let acceptable_codes = CHOICES.map(|(code, _)| code).join(", ");
-    Some(ValueWarning::WarningNotAcceptable { unknown_code, acceptable_codes }.into())
+    Some(warnings::warning_not_acceptable(unknown_code, acceptable_codes))
 }
 
 #[derive(Default)]

@@ -7,304 +7,174 @@ use super::schema::member::MEMBER;
 use super::schema::server::SERVER;
 use crate::plugin::diagnostics::Diagnostic;
 
-/// The codes of refusals whose message is written by the check that refuses, and not by [`SharedRefusal`].
-#[derive(Clone, Copy, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
-pub(crate) enum RefusalCode {
-    #[strum(serialize = "access-no-quorum")]
-    AccessResourceNeedsQuorum,
-    #[strum(serialize = "access-other-cluster")]
-    AccessResourceReachedOtherCluster,
-    #[strum(serialize = "access-certificate-expired")]
-    AccessResourceRootCertExpired,
-    #[strum(serialize = "action-alarm-stays")]
-    ActionAlarmStillRaised,
-    #[strum(serialize = "action-no-successor")]
-    MoveLeaderHasNoCandidate,
-    ActionRebootFailed,
-    ActionRevisionInFuture,
-    #[strum(serialize = "action-unreached")]
-    ActionClusterUnreachable,
-    #[strum(serialize = "adoption-access-control")]
-    AdoptionAuthEnabled,
-    #[strum(serialize = "adoption-cluster-unfit")]
-    AdoptionClusterUnsuitable,
-    #[strum(serialize = "adoption-member-unfit")]
-    AdoptionMemberUnsuitable,
-    AdoptionMemberUnresponsive,
-    #[strum(serialize = "adoption-unsupported-authority")]
-    AdoptionUnsupportedCa,
-    #[strum(serialize = "authority-key-mismatch")]
-    CaKeyMismatch,
-    #[strum(serialize = "authority-unfit")]
-    CaUnusable,
-    HostKeyChanged,
-    HostKeyUnknown,
-    ImportClusterUnusable,
-    ImportMemberUnusable,
-    #[strum(serialize = "import-unreached")]
-    ImportServerUnreachable,
-    #[strum(serialize = "k3s-cluster-unsupported")]
-    K3sClusterUnsupported,
-    KubeconfigMissing,
-    ServerDiskFailed,
-    ServerDiskNotMounted,
-    #[strum(serialize = "server-has-mounts")]
-    MountBlocksDeletingDirs,
-    DeleteTimedOut,
-    #[strum(serialize = "server-unreached")]
-    ServerUnreachable,
-    #[strum(serialize = "snapshot-no-room")]
-    SnapshotNoFreeSpace,
-    #[strum(serialize = "snapshot-fills-database")]
-    SnapshotFillsDatabase,
-    #[strum(serialize = "snapshot-timeout")]
-    SnapshotTimeout,
-    StateUnreadable,
-}
-
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
-pub(crate) enum SharedRefusal<'a> {
-    #[strum(serialize = "bastion-relay-changed")]
-    WouldChangeRelayOfTerraformsSshLink {
-        outbound_only_server: &'a str,
-        relay_server: &'a str,
-        advice: String,
-    },
-    ClusterDeletionProtected {
-        resource_type: &'a str,
-        cluster_name: &'a str,
-    },
-    /// The plan would destroy an existing cluster and bootstrap an empty one in its place.
-    #[strum(serialize = "cluster-replaced-by-empty")]
-    WouldReplaceClusterByEmptyOne {
-        cluster_resource_type: &'a str,
-        member_resource_type: &'a str,
-        old_name: &'a str,
-        new_name: &'a str,
-    },
-    #[strum(serialize = "resource-at-two-addresses")]
-    StateHasResourceTwice {
-        resource_type: &'a str,
-        resource_description: &'a str,
-    },
-    #[strum(serialize = "member-server-changed")]
-    WouldMoveMemberToOtherServer {
-        resource_type: &'a str,
-        old_server: &'a str,
-        new_server: &'a str,
-    },
-    /// The plan changes the cluster, and deletes a member that it creates at another Terraform address.
-    #[strum(serialize = "member-block-moved")]
-    MemberWouldLeaveWithoutMovedBlock {
-        resource_type: &'a str,
-        server: &'a str,
-    },
-    #[strum(serialize = "authority-swapped")]
-    PeerAndClientCaSwapped {
-        ca_subject: &'a str,
-    },
-    /// The address of a user, role or key resource changed without a `moved` block. `resource_type` lacks the prefix
-    /// `etcd_`.
-    #[strum(serialize = "access-block-moved")]
-    AccessResourceLacksMovedBlock {
-        unprefixed_resource_type: &'a str,
-        resource_description: String,
-    },
-    #[strum(serialize = "no-tunnels")]
-    SshForwardingDisabled {
-        server: &'a str,
-    },
-    #[strum(serialize = "server-access-denied")]
-    NoSshAccessToServer {
-        server: &'a str,
-        error: &'a str,
-    },
-    #[strum(serialize = "quorum-unreached")]
-    DestroyWouldLeaveQuorumRunning {
-        cluster: &'a str,
-        unreachable_servers: Vec<&'a str>,
-    },
-    /// No server of the cluster could be reached. `errors` has the connection error of each server, by name.
-    #[strum(serialize = "cluster-unreached")]
-    ClusterUnreachable {
-        cluster: &'a str,
-        connect_errors_by_server: &'a BTreeMap<&'a str, String>,
-    },
-}
-
 /// Whether a plan's refusal with this code holds for a destroy too.
 pub(crate) fn refusal_applies_to_destroy(code: &str) -> bool {
-    let no_errors = BTreeMap::new();
-    let refusals = [
-        SharedRefusal::ClusterUnreachable { cluster: "", connect_errors_by_server: &no_errors },
-        SharedRefusal::DestroyWouldLeaveQuorumRunning { cluster: "", unreachable_servers: Vec::new() },
-        SharedRefusal::ClusterDeletionProtected { resource_type: "", cluster_name: "" },
-        SharedRefusal::NoSshAccessToServer { server: "", error: "" },
-        SharedRefusal::SshForwardingDisabled { server: "" },
-    ];
-    refusals.iter().any(|refusal| <&str>::from(refusal) == code)
+    ["cluster-unreached", "quorum-unreached", "cluster-deletion-protected", "server-access-denied", "no-tunnels"]
+        .contains(&code)
 }
 
-impl From<SharedRefusal<'_>> for Diagnostic {
-    fn from(refusal: SharedRefusal<'_>) -> Self {
-        let code: &'static str = (&refusal).into();
-        let error = match refusal {
-            SharedRefusal::WouldChangeRelayOfTerraformsSshLink { outbound_only_server, relay_server, advice } => {
-                let detail = format!(
-                    "Terraform reaches server {outbound_only_server} through the SSH link that {outbound_only_server} keeps to server {relay_server}. This plan removes {relay_server}, or gives \
-                     it a different address or machine. Only an apply that reaches {outbound_only_server} can set up a new link. This step changed nothing. {advice}."
-                );
-                Diagnostic::error(format!("Terraform would lose SSH access to server {outbound_only_server}"), detail)
-            }
-            SharedRefusal::ClusterDeletionProtected { resource_type, cluster_name } => {
-                let detail = format!(
-                    "The cluster has `deletion_protection = true`. This step changed nothing. To destroy the cluster, set `deletion_protection = false` in \
-                     {resource_type}, run `terraform apply`, and then repeat this command."
-                );
-                let summary = format!("The cluster {cluster_name} is protected from being destroyed");
-                Diagnostic::error(summary, detail).at(CLUSTER.deletion_protection())
-            }
-            SharedRefusal::WouldReplaceClusterByEmptyOne {
-                cluster_resource_type,
-                member_resource_type,
-                old_name,
-                new_name,
-            } => {
-                let rename_advice = if old_name == new_name {
-                    String::new()
-                } else {
-                    format!(
-                        "The new cluster is named {new_name} and the existing cluster {old_name}, but a cluster can't be renamed. Write `name = {old_name:?}` \
-                         again.\n\n"
-                    )
-                };
-                let detail = format!(
-                    "The plan destroys the existing cluster {old_name} and creates the empty cluster {new_name} in \
-                     its place. This step changed nothing.\n\n\
-                     {rename_advice}Take the first case that applies:\n\n\
-                     1. If you passed `-replace`, leave it out.\n\
-                     2. If you want to discard the data, remove the old cluster in one apply, and add the new \
-                     cluster in the next.\n\
-                     3. If only Terraform addresses changed, write a `moved` block for each resource that the plan \
-                     destroys and creates. For a module, write `from = module.<old>` and `to = module.<new>`.\n\n  moved {{\n    from = {cluster_resource_type}.<old>\n    to   = {cluster_resource_type}.<new>\n  }}\n  moved {{\n    from = {member_resource_type}.<old>\n    to   = {member_resource_type}.<new>\n  }}\n  moved {{\n    from = etcd_server.<old>\n    to   = etcd_server.<new>\n  }}"
-                );
-                let summary = format!("The existing cluster {old_name} would be replaced by an empty one");
-                Diagnostic::error(summary, detail).at(CLUSTER.name())
-            }
-            SharedRefusal::StateHasResourceTwice { resource_type, resource_description } => {
-                let detail = format!(
-                    "The state has {resource_description} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
-                     that would delete {resource_description} itself. This step changed nothing. Only the old address has everything, such as the keys of the CAs. Remove the \
-                     `import` block. If `terraform state list` shows the new address, run `terraform state rm` with it. Then write this block, and \
-                     apply:\n\n  moved {{\n    from = {resource_type}.<old>\n    to   = {resource_type}.<new>\n  }}"
-                );
-                Diagnostic::error(
-                    format!("The plan would delete {resource_description}, which is in the state twice"),
-                    detail,
-                )
-            }
-            SharedRefusal::WouldMoveMemberToOtherServer { resource_type, old_server, new_server } => {
-                let detail = format!(
-                    "The member runs on server {old_server}, but the configuration now has server {new_server} for \
-                     it, which would replace the member. If this happens to all members, the cluster's data would be \
-                     moved aside. This step changed nothing.\n\n\
-                     With `count`, the indexes shift when you remove a server that is not the last. To correct that:\n\n\
-                     1. Use `for_each` with the names of the servers as keys.\n\
-                     2. Write this block for each member that stays, and apply:\n\n  moved {{\n    from = {resource_type}.<name>[<number>]\n    to   = {resource_type}.<name>[\"<server>\"]\n  }}\n\n\
-                     To run the member on a different server, remove it in one apply, and add the new member in the \
-                     next."
-                );
-                Diagnostic::error("A member can't move to a different server", detail).at(MEMBER.server())
-            }
-            SharedRefusal::MemberWouldLeaveWithoutMovedBlock { resource_type, server } => {
-                let detail = format!(
-                    "The plan deletes the {resource_type} for server {server} at one Terraform address, and creates \
-                     it at another one. Since the plan also changes the cluster, all deletes would run first, and \
-                     the server would leave the cluster. This step changed nothing.\n\n\
-                     1. Write this block with the old and the new address, including any module:\n\n  moved {{\n    from = {resource_type}.<old>\n    to   = {resource_type}.<new>\n  }}\n\n\
-                     2. Write one for each etcd_server whose address has changed, too.\n\
-                     3. Apply again.\n\n\
-                     If no address has changed, an interrupted apply has left a deposed object. Run `terraform state \
-                     rm` with the address of the {resource_type} instead, and apply again: the new object takes over \
-                     what runs on the server."
-                );
-                Diagnostic::error(
-                    format!("Server {server} would leave its cluster because a `moved` block is missing"),
-                    detail,
-                )
-            }
-            SharedRefusal::PeerAndClientCaSwapped { ca_subject } => {
-                let detail = format!(
-                    "{ca_subject} is a CA of this cluster already, in the other role: the peer CA can't become the client CA, or the reverse. Every client \
-                     could act as a member of the cluster. Use a new CA, one that this cluster has not used in either role."
-                );
-                Diagnostic::error("Peers and clients need separate CAs", detail).at(CLUSTER.tls())
-            }
-            SharedRefusal::AccessResourceLacksMovedBlock { unprefixed_resource_type, resource_description } => {
-                let detail = format!(
-                    "The plan deletes {resource_description} and creates it again. Between these two steps, clients \
-                     would lack keys or permissions.\n\n\
-                     Take the first case that applies, and apply again:\n\n\
-                     1. If the plan shows the same address for both, an earlier apply was interrupted. Run \
-                     `terraform state rm` with the address.\n\
-                     2. If the indexes of `count` have shifted, use `for_each` with the names as keys, and write a \
-                     `moved` block for each index.\n\
-                     3. If blocks swap their names or prefixes, give each block a new address, since `moved` can't \
-                     start from an address that is in use. Move each old address to the block that now has its name \
-                     or prefix.\n\
-                     4. Otherwise write this block with the old and the new address:\n\n  moved {{\n    from = etcd_{unprefixed_resource_type}.<old>\n    to   = etcd_{unprefixed_resource_type}.<new>\n  }}"
-                );
-                Diagnostic::error(
-                    format!("The address of an etcd_{unprefixed_resource_type} block changed without a `moved` block"),
-                    detail,
-                )
-            }
-            SharedRefusal::SshForwardingDisabled { server } => {
-                let detail = "The SSH server there does not forward TCP connections. Without forwarding, the provider needs bash on the server, and \
-                    `MaxSessions 4` or more. This step changed nothing. Install bash and set `MaxSessions`, or write `AllowTcpForwarding local` into the \
-                    server's sshd_config. Then run the command again.";
-                Diagnostic::error(format!("etcd on server {server} could not be reached over SSH"), detail)
-            }
-            SharedRefusal::NoSshAccessToServer { server, error } => {
-                let detail = format!(
-                    "The provider has no SSH access to server {server}, so it can't check the server's state. This step changed nothing.\n\n{error}.\n\nIf \
-                     the login failed, correct the user and the credentials in `ssh`, or the server's authorized keys. To continue without this \
-                     server, give it the addresses of a different machine, remove it from the configuration, or set ETCD_ALLOW_UNREACHABLE=true for \
-                     this command."
-                );
-                Diagnostic::error(format!("No access to server {server}"), detail).at(SERVER.ssh())
-            }
-            SharedRefusal::DestroyWouldLeaveQuorumRunning { cluster, unreachable_servers } => {
-                let detail = format!(
-                    "The cluster has a quorum, and these servers were not reached: {}. Their members would keep accepting writes after the destroy. \
-                     This step changed nothing. Restore SSH access to those servers, and run the command again. To leave them running instead, set \
-                     ETCD_ALLOW_UNREACHABLE=true.",
-                    unreachable_servers.join(", ")
-                );
-                Diagnostic::error(format!("The destroy would leave the cluster {cluster} running"), detail)
-            }
-            SharedRefusal::ClusterUnreachable { cluster, connect_errors_by_server } => {
-                let error_lines: Vec<String> =
-                    connect_errors_by_server.iter().map(|(name, reason)| format!("{name}: {reason}")).collect();
-                let detail = format!(
-                    "The provider can't check the state of the cluster. This step changed nothing.\n\n\
-                     {}\n\n\
-                     1. Check the user and the credentials in the provider's `ssh`, and that the machine that runs \
-                     Terraform can reach the servers.\n\
-                     2. If the configuration has new addresses or new `ssh` settings for all servers, run `terraform \
-                     apply` once with ETCD_ALLOW_UNREACHABLE=true, also before a destroy. A refresh knows only those \
-                     in the state, and the apply then moves the members with their data.\n\
-                     3. If all of these machines are permanently lost, set `allow_unreachable = true` in the \
-                     provider's configuration, or ETCD_ALLOW_UNREACHABLE=true in the environment. Then run the \
-                     command again.",
-                    error_lines.join("\n")
-                );
-                let summary = format!("No server of the cluster {cluster} could be reached");
-                Diagnostic::error(summary, detail).at(CLUSTER.servers())
-            }
-        };
-        error.with_default_code(Some(code))
-    }
+pub(crate) fn bastion_relay_changed(outbound_only_server: &str, relay_server: &str, advice: String) -> Diagnostic {
+    let detail = format!(
+        "Terraform reaches server {outbound_only_server} through the SSH link that {outbound_only_server} keeps to server {relay_server}. This plan removes {relay_server}, or gives \
+         it a different address or machine. Only an apply that reaches {outbound_only_server} can set up a new link. This step changed nothing. {advice}."
+    );
+    let summary = format!("Terraform would lose SSH access to server {outbound_only_server}");
+    Diagnostic::refusal("bastion-relay-changed", summary, detail)
+}
+
+pub(crate) fn cluster_deletion_protected(resource_type: &str, cluster_name: &str) -> Diagnostic {
+    let detail = format!(
+        "The cluster has `deletion_protection = true`. This step changed nothing. To destroy the cluster, set `deletion_protection = false` in \
+         {resource_type}, run `terraform apply`, and then repeat this command."
+    );
+    let summary = format!("The cluster {cluster_name} is protected from being destroyed");
+    Diagnostic::refusal("cluster-deletion-protected", summary, detail).at(CLUSTER.deletion_protection())
+}
+
+/// The plan would destroy an existing cluster and bootstrap an empty one in its place.
+pub(crate) fn cluster_replaced_by_empty(
+    cluster_resource_type: &str,
+    member_resource_type: &str,
+    old_name: &str,
+    new_name: &str,
+) -> Diagnostic {
+    let rename_advice = if old_name == new_name {
+        String::new()
+    } else {
+        format!(
+            "The new cluster is named {new_name} and the existing cluster {old_name}, but a cluster can't be renamed. Write `name = {old_name:?}` \
+             again.\n\n"
+        )
+    };
+    let detail = format!(
+        "The plan destroys the existing cluster {old_name} and creates the empty cluster {new_name} in \
+         its place. This step changed nothing.\n\n\
+         {rename_advice}Take the first case that applies:\n\n\
+         1. If you passed `-replace`, leave it out.\n\
+         2. If you want to discard the data, remove the old cluster in one apply, and add the new \
+         cluster in the next.\n\
+         3. If only Terraform addresses changed, write a `moved` block for each resource that the plan \
+         destroys and creates. For a module, write `from = module.<old>` and `to = module.<new>`.\n\n  moved {{\n    from = {cluster_resource_type}.<old>\n    to   = {cluster_resource_type}.<new>\n  }}\n  moved {{\n    from = {member_resource_type}.<old>\n    to   = {member_resource_type}.<new>\n  }}\n  moved {{\n    from = etcd_server.<old>\n    to   = etcd_server.<new>\n  }}"
+    );
+    let summary = format!("The existing cluster {old_name} would be replaced by an empty one");
+    Diagnostic::refusal("cluster-replaced-by-empty", summary, detail).at(CLUSTER.name())
+}
+
+pub(crate) fn resource_at_two_addresses(resource_type: &str, resource_description: &str) -> Diagnostic {
+    let detail = format!(
+        "The state has {resource_description} at two resource addresses, probably because of an import. The plan deletes one of the two resources, and \
+         that would delete {resource_description} itself. This step changed nothing. Only the old address has everything, such as the keys of the CAs. Remove the \
+         `import` block. If `terraform state list` shows the new address, run `terraform state rm` with it. Then write this block, and \
+         apply:\n\n  moved {{\n    from = {resource_type}.<old>\n    to   = {resource_type}.<new>\n  }}"
+    );
+    let summary = format!("The plan would delete {resource_description}, which is in the state twice");
+    Diagnostic::refusal("resource-at-two-addresses", summary, detail)
+}
+
+pub(crate) fn member_server_changed(resource_type: &str, old_server: &str, new_server: &str) -> Diagnostic {
+    let detail = format!(
+        "The member runs on server {old_server}, but the configuration now has server {new_server} for \
+         it, which would replace the member. If this happens to all members, the cluster's data would be \
+         moved aside. This step changed nothing.\n\n\
+         With `count`, the indexes shift when you remove a server that is not the last. To correct that:\n\n\
+         1. Use `for_each` with the names of the servers as keys.\n\
+         2. Write this block for each member that stays, and apply:\n\n  moved {{\n    from = {resource_type}.<name>[<number>]\n    to   = {resource_type}.<name>[\"<server>\"]\n  }}\n\n\
+         To run the member on a different server, remove it in one apply, and add the new member in the \
+         next."
+    );
+    Diagnostic::refusal("member-server-changed", "A member can't move to a different server", detail)
+        .at(MEMBER.server())
+}
+
+/// The plan changes the cluster, and deletes a member that it creates at another Terraform address.
+pub(crate) fn member_block_moved(resource_type: &str, server: &str) -> Diagnostic {
+    let detail = format!(
+        "The plan deletes the {resource_type} for server {server} at one Terraform address, and creates \
+         it at another one. Since the plan also changes the cluster, all deletes would run first, and \
+         the server would leave the cluster. This step changed nothing.\n\n\
+         1. Write this block with the old and the new address, including any module:\n\n  moved {{\n    from = {resource_type}.<old>\n    to   = {resource_type}.<new>\n  }}\n\n\
+         2. Write one for each etcd_server whose address has changed, too.\n\
+         3. Apply again.\n\n\
+         If no address has changed, an interrupted apply has left a deposed object. Run `terraform state \
+         rm` with the address of the {resource_type} instead, and apply again: the new object takes over \
+         what runs on the server."
+    );
+    let summary = format!("Server {server} would leave its cluster because a `moved` block is missing");
+    Diagnostic::refusal("member-block-moved", summary, detail)
+}
+
+pub(crate) fn authority_swapped(ca_subject: &str) -> Diagnostic {
+    let detail = format!(
+        "{ca_subject} is a CA of this cluster already, in the other role: the peer CA can't become the client CA, or the reverse. Every client \
+         could act as a member of the cluster. Use a new CA, one that this cluster has not used in either role."
+    );
+    Diagnostic::refusal("authority-swapped", "Peers and clients need separate CAs", detail).at(CLUSTER.tls())
+}
+
+/// The address of a user, role or key resource changed without a `moved` block. `resource_type` lacks the prefix
+/// `etcd_`.
+pub(crate) fn access_block_moved(unprefixed_resource_type: &str, resource_description: String) -> Diagnostic {
+    let detail = format!(
+        "The plan deletes {resource_description} and creates it again. Between these two steps, clients \
+         would lack keys or permissions.\n\n\
+         Take the first case that applies, and apply again:\n\n\
+         1. If the plan shows the same address for both, an earlier apply was interrupted. Run \
+         `terraform state rm` with the address.\n\
+         2. If the indexes of `count` have shifted, use `for_each` with the names as keys, and write a \
+         `moved` block for each index.\n\
+         3. If blocks swap their names or prefixes, give each block a new address, since `moved` can't \
+         start from an address that is in use. Move each old address to the block that now has its name \
+         or prefix.\n\
+         4. Otherwise write this block with the old and the new address:\n\n  moved {{\n    from = etcd_{unprefixed_resource_type}.<old>\n    to   = etcd_{unprefixed_resource_type}.<new>\n  }}"
+    );
+    let summary = format!("The address of an etcd_{unprefixed_resource_type} block changed without a `moved` block");
+    Diagnostic::refusal("access-block-moved", summary, detail)
+}
+
+pub(crate) fn no_tunnels(server: &str) -> Diagnostic {
+    let detail = "The SSH server there does not forward TCP connections. Without forwarding, the provider needs bash on the server, and \
+        `MaxSessions 4` or more. This step changed nothing. Install bash and set `MaxSessions`, or write `AllowTcpForwarding local` into the \
+        server's sshd_config. Then run the command again.";
+    Diagnostic::refusal("no-tunnels", format!("etcd on server {server} could not be reached over SSH"), detail)
+}
+
+pub(crate) fn server_access_denied(server: &str, error: &str) -> Diagnostic {
+    let detail = format!(
+        "The provider has no SSH access to server {server}, so it can't check the server's state. This step changed nothing.\n\n{error}.\n\nIf \
+         the login failed, correct the user and the credentials in `ssh`, or the server's authorized keys. To continue without this \
+         server, give it the addresses of a different machine, remove it from the configuration, or set ETCD_ALLOW_UNREACHABLE=true for \
+         this command."
+    );
+    Diagnostic::refusal("server-access-denied", format!("No access to server {server}"), detail).at(SERVER.ssh())
+}
+
+pub(crate) fn quorum_unreached(cluster: &str, unreachable_servers: Vec<&str>) -> Diagnostic {
+    let detail = format!(
+        "The cluster has a quorum, and these servers were not reached: {}. Their members would keep accepting writes after the destroy. \
+         This step changed nothing. Restore SSH access to those servers, and run the command again. To leave them running instead, set \
+         ETCD_ALLOW_UNREACHABLE=true.",
+        unreachable_servers.join(", ")
+    );
+    Diagnostic::refusal("quorum-unreached", format!("The destroy would leave the cluster {cluster} running"), detail)
+}
+
+/// No server of the cluster could be reached. `errors` has the connection error of each server, by name.
+pub(crate) fn cluster_unreached(cluster: &str, connect_errors_by_server: &BTreeMap<&str, String>) -> Diagnostic {
+    let error_lines: Vec<String> =
+        connect_errors_by_server.iter().map(|(name, reason)| format!("{name}: {reason}")).collect();
+    let detail = format!(
+        "The provider can't check the state of the cluster. This step changed nothing.\n\n\
+         {}\n\n\
+         1. Check the user and the credentials in the provider's `ssh`, and that the machine that runs \
+         Terraform can reach the servers.\n\
+         2. If the configuration has new addresses or new `ssh` settings for all servers, run `terraform \
+         apply` once with ETCD_ALLOW_UNREACHABLE=true, also before a destroy. A refresh knows only those \
+         in the state, and the apply then moves the members with their data.\n\
+         3. If all of these machines are permanently lost, set `allow_unreachable = true` in the \
+         provider's configuration, or ETCD_ALLOW_UNREACHABLE=true in the environment. Then run the \
+         command again.",
+        error_lines.join("\n")
+    );
+    let summary = format!("No server of the cluster {cluster} could be reached");
+    Diagnostic::refusal("cluster-unreached", summary, detail).at(CLUSTER.servers())
 }

@@ -81,28 +81,27 @@ impl ListenUrl {
 }
 
 /// A reason why a member can't be adopted.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(prefix = "adoption-")]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 pub enum AdoptionBlocker {
     /// A listen option is not a list of URLs with ports that all have the same scheme.
     #[error(
         "{option} is {value:?}, which is not a list of URLs with ports that are all http or all https. Correct that option in the member's current \
          configuration, and restart the member before you adopt it"
     )]
-    #[strum(serialize = "invalid-urls")]
+    #[strum(serialize = "adoption-invalid-urls")]
     InvalidListenUrls { option: &'static str, value: String },
     #[error(
         "the member also serves clients without TLS, at {plaintext_urls}. This provider uses TLS at every address, so a client there would be locked out. Give \
          such clients a certificate and an https URL. Then replace http with https in listen-client-urls, and restart the members one at a time"
     )]
-    #[strum(serialize = "plain-client-url")]
+    #[strum(serialize = "adoption-plain-client-url")]
     AlsoServesClientsWithoutTls { plaintext_urls: String },
     /// The member uses TLS for peers but not for clients, or the reverse.
     #[error(
         "{} are served with TLS and {} without. This provider uses TLS for both or for neither. First enable or disable TLS for both, one member at a time",
         .side_with_tls, .side_without_tls
     )]
-    #[strum(serialize = "partial-tls")]
+    #[strum(serialize = "adoption-partial-tls")]
     TlsForOnlyPeersOrOnlyClients {
         /// "peers" or "clients", whichever uses TLS.
         side_with_tls: &'static str,
@@ -115,18 +114,18 @@ pub enum AdoptionBlocker {
          and a trusted-ca-file for both clients and peers. Give all clients certificates of that CA first. Then configure the members that way{}",
         if .option.starts_with("peer-") { ". That needs a short outage: restart all members together, since a member with a CA rejects peers without its certificates" } else { ", one at a time" }
     )]
-    #[strum(serialize = "unsupported-tls")]
+    #[strum(serialize = "adoption-unsupported-tls")]
     MissingTlsOption { option: &'static str },
     /// A timing option is not a number of milliseconds.
     #[error(
         "{option} is {value:?}, which is not a number of milliseconds. Correct that option in the member's current configuration, and restart the member \
          before you adopt it"
     )]
-    #[strum(serialize = "invalid-timing")]
+    #[strum(serialize = "adoption-invalid-timing")]
     InvalidTimingOption { option: &'static str, value: String },
     /// The member runs with an option that the provider can't carry over.
     #[error("the member is started with {option}={value}, which can't be adopted: {reason}{}", advice_to_remove_option(.option, .value))]
-    #[strum(serialize = "unsupported-option")]
+    #[strum(serialize = "adoption-unsupported-option")]
     UnsupportedOption { option: String, value: String, reason: String },
 }
 

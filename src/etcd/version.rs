@@ -86,13 +86,13 @@ fn advised_version(text: &str) -> String {
 }
 
 /// Why an etcd version is advised against, although it works.
-#[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "version-")]
+#[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum VersionWarning {
     /// The version is newer than any that the provider knows.
+    #[strum(serialize = "version-newer-than-known")]
     NewerThanKnown { version: Version },
     /// The version is below the patch level that peers on the internet should have (GHSA-6vch-q96h-7gc3).
-    #[strum(serialize = "vulnerable")]
+    #[strum(serialize = "version-vulnerable")]
     LacksPeerSecurityFix {
         version: Version,
         /// The first patch release of this minor version that has the fix; `None` if none is known.
@@ -138,8 +138,7 @@ pub enum VersionChange {
 }
 
 /// Why a change of a member's version is refused.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "version-")]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 pub enum VersionRefusal {
     #[error(
         "the cluster has converted its data for etcd {}, or the provider could not check whether it has. etcd {to} does not start on such data. Set \
@@ -151,7 +150,7 @@ pub enum VersionRefusal {
             _ => "etcd must be downgraded one minor version at a time",
         }
     )]
-    #[strum(serialize = "downgrade")]
+    #[strum(serialize = "version-downgrade")]
     DowngradeAfterDataConversion { from: Version, to: Version },
     /// The cluster has data of etcd's v2 API. `curl` is a command that reaches the member on its server, and `url` is
     /// its URL there.
@@ -160,12 +159,13 @@ pub enum VersionRefusal {
          `config`. Move the clients of that API to v3. Then list the v2 keys on a server, as root, and delete each one:\n\n  {curl_command} {member_url}/v2/keys/\n  \
          {curl_command} -X DELETE '{member_url}/v2/keys/KEY?recursive=true'\n\nThen remove `enable-v2`, set the new `version`, and apply"
     )]
-    #[strum(serialize = "has-v2-data")]
+    #[strum(serialize = "version-has-v2-data")]
     ClusterHasV2ApiData { curl_command: String, member_url: String },
     /// The upgrade spans more than one minor version.
     #[error(
         "etcd upgrades one minor version at a time: upgrade from {from} to the latest {next_minor} first, and then to {to}"
     )]
+    #[strum(serialize = "version-skips-minor")]
     SkipsMinor {
         from: Version,
         to: Version,
@@ -176,7 +176,7 @@ pub enum VersionRefusal {
     #[error(
         "etcd {from} is too old to be upgraded to {to}. Set `version` to {min_version_to_upgrade_from} or a later patch level first, and apply. Then upgrade to {to}"
     )]
-    #[strum(serialize = "source-too-old")]
+    #[strum(serialize = "version-source-too-old")]
     RunningPatchLevelTooOld {
         from: Version,
         to: Version,
@@ -187,7 +187,7 @@ pub enum VersionRefusal {
         "etcd {to} is too old to run in one cluster with {from}, and the cluster could not be upgraded from that version afterwards. Set `version` to \
          {min_target_version} or a later patch level of that minor version"
     )]
-    #[strum(serialize = "target-too-old")]
+    #[strum(serialize = "version-target-too-old")]
     TargetPatchLevelTooOld { from: Version, to: Version, min_target_version: Version },
 }
 

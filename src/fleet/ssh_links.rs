@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::ServerModel;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::core::topology::ssh_links::{
     SshLinkTraffic, SshLinksOfServer, relays_by_outbound_only_server, ssh_link_loopback_endpoint, ssh_links_by_server,
 };
@@ -122,10 +122,9 @@ pub(crate) fn stopped_link_and_key_rotation_warnings(
     stopped: &[String],
     keys_due: bool,
 ) -> Vec<Diagnostic> {
-    let stopped = (!stopped.is_empty())
-        .then_some(SharedWarning::ConnectivityServicesStopped { server, stopped_services: stopped });
-    let due = keys_due.then_some(SharedWarning::SshLinkKeysDueForRotation { server });
-    stopped.into_iter().chain(due).map(Diagnostic::from).collect()
+    let stopped = (!stopped.is_empty()).then_some(warnings::link_services_stopped(server, stopped));
+    let due = keys_due.then_some(warnings::link_keys_due(server));
+    stopped.into_iter().chain(due).collect()
 }
 
 /// The names of the link services that a server should have.

@@ -8,18 +8,6 @@ pub enum Severity {
     Warning,
 }
 
-/// The diagnostic codes of the protocol layer. Blocks define theirs in `warnings.rs`.
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
-pub enum ProtocolCode {
-    #[strum(serialize = "private-state-missing")]
-    PrivateStateLacksWriteOnlyValue,
-    #[strum(serialize = "messages-left-out")]
-    TooManyDiagnostics,
-    #[strum(serialize = "text-withheld")]
-    UnsafeTextWithheld,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     pub severity: Severity,
@@ -37,6 +25,11 @@ impl Diagnostic {
     /// An error about the whole block.
     pub fn error(summary: impl Into<String>, detail: impl Into<String>) -> Self {
         Self { severity: Severity::Error, code: None, summary: summary.into(), detail: detail.into(), path: None }
+    }
+
+    /// An error with a code, for a step that the provider refuses.
+    pub fn refusal(code: &'static str, summary: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self { code: Some(code), ..Self::error(summary, detail) }
     }
 
     /// A warning about the whole block.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::block::{Function, Parameter};
 use super::codec::type_to_json;
-use super::diagnostics::{Diagnostic, Diagnostics, ProtocolCode, Severity};
+use super::diagnostics::{Diagnostic, Diagnostics, Severity};
 use super::path::{Path, Step};
 use super::proto::tfplugin6 as pb;
 use super::proto::tfplugin6::attribute_path::step::Selector;
@@ -133,7 +133,7 @@ pub fn encode_diagnostics(diagnostics: Diagnostics) -> Vec<pb::Diagnostic> {
             "Correct the errors that are shown, and run Terraform again to see the remaining messages.",
         );
         let severity = if error_count > 0 { Severity::Error } else { Severity::Warning };
-        let code = Some(ProtocolCode::TooManyDiagnostics.into());
+        let code = Some("messages-left-out");
         diagnostics.push(Diagnostic { severity, code, ..notice });
     }
     diagnostics.into_iter().map(encode_diagnostic).collect()

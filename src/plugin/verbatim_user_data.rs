@@ -4,7 +4,7 @@
 use serde::de::IgnoredAny;
 use serde_json::Value as Json;
 
-use super::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
+use super::diagnostics::{Diagnostic, Diagnostics};
 use super::path::Path;
 use super::schema::{Attribute, AttributeKind, Presence};
 use super::terminal_text_sanitizing;
@@ -168,7 +168,7 @@ impl UnsafeStringFilter<'_> {
              not have the string either, the next apply removes it."
         );
         let summary = format!("A string in {path} can't be stored in the Terraform state");
-        self.warnings.push(Diagnostic::warning(ProtocolCode::UnsafeTextWithheld.into(), summary, detail));
+        self.warnings.push(Diagnostic::warning("text-withheld", summary, detail));
         false
     }
 }

@@ -7,7 +7,7 @@ pub(crate) mod server;
 pub mod server_queries;
 pub mod service_units;
 
-use crate::config::k3s::warnings::K3sWarning;
+use crate::config::k3s::warnings;
 use crate::etcd::binary_version;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::warnings::earlier_data_warning;
@@ -43,13 +43,13 @@ fn warn_of_undeleted_data(connections: &Connections, server: &str, output: &Scri
             .filter(|paths| !paths.is_empty())
     };
     let warnings = [
-        paths("stays").map(|paths| K3sWarning::DataNotDeleted { server, paths }),
-        paths("own-ca").map(|paths| K3sWarning::OwnCaKept { server, paths }),
-        paths("file-kept").map(|paths| K3sWarning::FileKept { server, paths }),
-        paths("file-aside").map(|paths| K3sWarning::FileMovedAside { server, paths }),
+        paths("stays").map(|paths| warnings::k3s_data_not_deleted(server, paths)),
+        paths("own-ca").map(|paths| warnings::k3s_own_ca_kept(server, paths)),
+        paths("file-kept").map(|paths| warnings::k3s_file_kept(server, paths)),
+        paths("file-aside").map(|paths| warnings::k3s_file_moved_aside(server, paths)),
     ];
     let earlier_data = earlier_data_warning(server, output.values("aside-left"));
-    let warnings = warnings.into_iter().flatten().map(Into::into).chain(earlier_data);
+    let warnings = warnings.into_iter().flatten().chain(earlier_data);
     warnings.for_each(|warning| connections.warn_after_change(warning));
 }
 

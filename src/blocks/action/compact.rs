@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::invocation::{self, ActionInvocation, MaintenanceBackend};
 use crate::config::declare::attributes;
 use crate::config::field::Field;
-use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{HistoryToKeep, compaction_revision};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::connections::Connections;
@@ -61,9 +60,8 @@ async fn compact_history(
     let current_revision = current_revision
         .map_err(|error| invocation.error_at_cluster_attribute("can't be queried", format!("{error}.")))?;
     let refusal = |reason: String| {
-        Diagnostic::error("Nothing was compacted", format!("{reason}."))
+        Diagnostic::refusal("action-revision-in-future", "Nothing was compacted", format!("{reason}."))
             .at(attribute_for_history_to_keep(history_to_keep))
-            .with_default_code(Some(RefusalCode::ActionRevisionInFuture.into()))
     };
     let Some(revision) = compaction_revision(current_revision, history_to_keep).map_err(refusal)? else {
         progress.report(format!("the cluster is at revision {current_revision}: there is nothing to compact"));

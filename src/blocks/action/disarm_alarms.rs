@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::invocation::{self, ActionInvocation, COMMON, MaintenanceBackend, server_name_or_id};
 use crate::config::declare::attributes;
-use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{CORRUPT_ALARM_UNKNOWN_MEMBER_ID, check_db_is_below_quota};
 use crate::etcd::api::Alarm;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -127,9 +126,8 @@ fn still_raised_error(member: &str, alarm: Alarm, reason: &str) -> Diagnostic {
         Alarm::Corrupt => DISARM.corrupt().untyped(),
         Alarm::NoSpace => COMMON.cluster().untyped(),
     };
-    Diagnostic::error(format!("The alarm of {member} was not disarmed"), format!("{reason}."))
+    Diagnostic::refusal("action-alarm-stays", format!("The alarm of {member} was not disarmed"), format!("{reason}."))
         .at(attribute)
-        .with_default_code(Some(RefusalCode::ActionAlarmStillRaised.into()))
 }
 
 fn is_listed(survey: &Survey, id: u64) -> bool {

@@ -15,7 +15,6 @@ use crate::backend::k3s::etcd_client::borrow_client_certificate;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::any_cluster::{AnyCluster, EmbeddedEtcd};
 use crate::config::model::cluster::ClusterModel;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::timeouts;
 use crate::core::reconcile::deadline::Deadline;
 use crate::core::reconcile::maintenance::MaintenanceError;
@@ -88,7 +87,7 @@ impl<'a> ActionInvocation<'a> {
                     format!("The action could not connect to etcd through any server of the cluster: {reason}."),
                 )
             })
-            .map_err(|error| error.with_default_code(Some(RefusalCode::ActionClusterUnreachable.into())))
+            .map_err(|error| error.with_default_code(Some("action-unreached")))
     }
 
     /// Queries all members at once.

@@ -6,7 +6,6 @@ use super::invocation::{
     self, ActionInvocation, COMMON, MaintenanceBackend, maintenance_members_from_survey, server_name_or_id,
 };
 use crate::config::declare::attributes;
-use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::{choose_next_leader, exclude_disconnected_followers};
 use crate::etcd::metrics::disconnected_peers_by_member;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
@@ -53,9 +52,12 @@ async fn choose_and_move_leader(
     let progress = backend.progress;
     let refusal = |reason: String| {
         let attribute = if requested_server.is_some() { MOVE.server().untyped() } else { COMMON.cluster().untyped() };
-        Diagnostic::error("The leader was not moved", format!("This step changed nothing: {reason}."))
-            .at(attribute)
-            .with_default_code(Some(RefusalCode::MoveLeaderHasNoCandidate.into()))
+        Diagnostic::refusal(
+            "action-no-successor",
+            "The leader was not moved",
+            format!("This step changed nothing: {reason}."),
+        )
+        .at(attribute)
     };
     let preference = backend.etcd_client.leader_preference();
     let mut members = maintenance_members_from_survey(survey);

@@ -5,7 +5,7 @@ use time::Duration;
 use crate::config::field::Field;
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::config::schema::durations::{CLIENT_CERT_LIFETIME_RANGE, CLIENT_RENEW_BEFORE_RANGE};
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::etcd::certificates::{CLOCK_SKEW_ALLOWANCE, CertificateInfo, LIFETIME_UNTIL_CA_EXPIRES};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -29,9 +29,7 @@ pub fn validate(config: &Value) -> Diagnostics {
 
     let is_in_minutes = |text: &&str| text.strip_suffix('m').is_some_and(|number| number.trim().parse::<u32>().is_ok());
     if let Some(lifetime) = config.known(CERTIFICATE.lifetime()).filter(is_in_minutes) {
-        diagnostics.push(
-            Diagnostic::from(SharedWarning::CertificateLifetimeIsInMinutes { lifetime }).at(CERTIFICATE.lifetime()),
-        );
+        diagnostics.push(warnings::lifetime_in_minutes(lifetime).at(CERTIFICATE.lifetime()));
     }
     if let (Ok(Some(renew_before)), Ok(lifetime)) =
         (parse_duration_attribute(config, CERTIFICATE.renew_before()), lifetime(config))

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tokio::time::Instant;
 
-use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::warnings;
 use crate::blocks::keys_and_auth::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, data_source_error, unrepresentable_name_refusal,
 };
@@ -73,9 +73,8 @@ impl KeysDataSource {
 
         let withheld_keys: Vec<&String> = values.keys().filter(|name| values[*name].is_null()).collect();
         let count = withheld_keys.len();
-        let warning = withheld_keys
-            .first()
-            .map(|first_affected_key| AccessWarning::ValuesOnlyInBase64 { count, first_affected_key }.into());
+        let warning =
+            withheld_keys.first().map(|first_affected_key| warnings::access_values_withheld(count, first_affected_key));
         let mut state = config.clone();
         state.set(KEYS.keys(), Value::List(values.keys().map(|name| name.as_str().into()).collect()));
         state.set(KEYS.values(), values);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::ambient::clock;
 use crate::config::declare::{attributes, object};
 use crate::config::schema::snapshot::check_directory;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::etcd::snapshot::series::{NO_SERIES, Series, series_text};
 use crate::fleet::servers::connections::Connections;
 use crate::host::server_text_sanitizing::to_single_line;
@@ -135,8 +135,8 @@ impl DataSource for SnapshotsDataSource {
                 state.set(SNAPSHOTS.snapshots(), Vec::from_iter(listed.map(snapshot_value)));
                 if selection.by_series.len() > 1 {
                     let series_lines = describe_series(&selection.by_series);
-                    let warning = SharedWarning::SnapshotsOfSeveralClusters { directory, series_lines };
-                    diagnostics.push(Diagnostic::from(warning).at(SNAPSHOTS.directory()));
+                    let warning = warnings::snapshots_of_several_clusters(directory, series_lines);
+                    diagnostics.push(warning.at(SNAPSHOTS.directory()));
                 }
             }
             Err(error) => {

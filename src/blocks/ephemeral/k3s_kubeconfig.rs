@@ -8,7 +8,6 @@ use std::time::Duration;
 use crate::backend::k3s::server::install::read_kubeconfig;
 use crate::config::declare::attributes;
 use crate::config::model::k3s::{K3sClusterModel, KUBERNETES_API_PORT};
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, Deferral, EphemeralResource, OpenResponse};
@@ -58,15 +57,17 @@ impl EphemeralK3sKubeconfig {
             return Err(read_error("The cluster's `servers` has no server of this name. Set `server` to one of the keys of the cluster's `servers`.".to_owned()));
         };
 
-        let host = self.connections.connect(server, KUBECONFIG_CONNECT_TIMEOUT).await.map_err(|error| {
-            read_error(error.to_string()).with_default_code(Some(RefusalCode::ServerUnreachable.into()))
-        })?;
+        let host = self
+            .connections
+            .connect(server, KUBECONFIG_CONNECT_TIMEOUT)
+            .await
+            .map_err(|error| read_error(error.to_string()).with_default_code(Some("server-unreached")))?;
         let kubeconfig = read_kubeconfig(&host).await.map_err(|error| read_error(error.to_string()))?;
 
         let Some(kubeconfig) = kubeconfig else {
             let detail = "/etc/rancher/k3s/k3s.yaml does not exist, so k3s has not run on the server. If this apply installs k3s, make this block \
                 wait for it: server = etcd_k3s_server.<name>.id.";
-            return Err(read_error(detail.to_owned()).with_default_code(Some(RefusalCode::KubeconfigMissing.into())));
+            return Err(read_error(detail.to_owned()).with_default_code(Some("kubeconfig-missing")));
         };
         let address = server.default_ssh_address();
         let url = match address.parse() {

@@ -10,7 +10,6 @@ use crate::blocks::import::import_id::ImportTarget;
 use crate::blocks::import::{import_error, import_error_with_code, query_all_servers, with_pinned_host_keys};
 use crate::config::declare::object;
 use crate::config::model::k3s::DEFAULT_VIRTUAL_ADDRESS_POOL;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 use crate::config::schema::server::SERVER;
 use crate::config::ssh_settings::PresentedHostKeys;
@@ -121,7 +120,7 @@ pub(crate) async fn read_cluster(
     .await?;
 
     let cluster_attributes = merge_into_cluster_attributes(name, &target.servers, &servers)
-        .map_err(|problem| import_error_with_code(RefusalCode::ImportClusterUnusable, name, &problem))?;
+        .map_err(|problem| import_error_with_code("import-cluster-unusable", name, &problem))?;
     Ok(ImportedK3sCluster { cluster_attributes, servers })
 }
 

@@ -16,7 +16,6 @@ use crate::config::declare::object;
 use crate::config::model::cluster::parse_rfc3339;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::server::ServerModel;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, TLS};
 use crate::config::schema::member::SCHEDULED;
 use crate::config::ssh_settings::PresentedHostKeys;
@@ -157,11 +156,7 @@ where
             }
             Err(error) => {
                 let problem = format!("Server {server} could not be queried: {error}");
-                diagnostics.append(import_error_with_code(
-                    RefusalCode::ImportServerUnreachable,
-                    cluster_name,
-                    &problem,
-                ));
+                diagnostics.append(import_error_with_code("import-unreached", cluster_name, &problem));
             }
         }
     }
@@ -267,7 +262,7 @@ async fn read_provider_made_cluster(
     })
     .await?;
     let cluster = merge_into_cluster_attributes(name, servers, &members)
-        .map_err(|problem| import_error_with_code(RefusalCode::ImportClusterUnusable, name, &problem))?;
+        .map_err(|problem| import_error_with_code("import-cluster-unusable", name, &problem))?;
     Ok(ImportedCluster::new(cluster, members))
 }
 
@@ -277,8 +272,8 @@ pub(crate) fn import_error(subject: &str, problem: &str) -> Diagnostics {
 }
 
 /// Builds an import error with a code, for a problem with the servers rather than with the user's import ID.
-pub(crate) fn import_error_with_code(code: RefusalCode, subject: &str, problem: &str) -> Diagnostics {
-    import_error(subject, problem).with_default_code(code.into())
+pub(crate) fn import_error_with_code(code: &'static str, subject: &str, problem: &str) -> Diagnostics {
+    import_error(subject, problem).with_default_code(code)
 }
 
 /// Combines what the servers reported into the cluster's attributes. The error says why they are not one cluster.

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::access::AUTH;
 use crate::config::schema::server::SERVER;
 use crate::core::access::{AccessRefusal, AuthApiRequest};
@@ -95,9 +94,9 @@ impl AccessError {
     fn code(&self) -> Option<&'static str> {
         match self {
             Self::RefusedByProvider(refusal) => Some(refusal.into()),
-            Self::NoQuorum(_) => Some(RefusalCode::AccessResourceNeedsQuorum.into()),
-            Self::ServersOfOtherCluster => Some(RefusalCode::AccessResourceReachedOtherCluster.into()),
-            Self::RootCertificateExpired => Some(RefusalCode::AccessResourceRootCertExpired.into()),
+            Self::NoQuorum(_) => Some("access-no-quorum"),
+            Self::ServersOfOtherCluster => Some("access-other-cluster"),
+            Self::RootCertificateExpired => Some("access-certificate-expired"),
             _ => None,
         }
     }

@@ -2,13 +2,13 @@
 
 use super::ownership_claims::{KeyOrAuthEntity, record_directory, record_object_event_in_run_notes};
 use super::terraform_responses::{error_diagnostic, private_state_after_failed_delete};
-use super::warnings::AccessWarning;
+use super::warnings;
 use super::{cluster_token_or_name_and_addresses, prefix_records, regrouping};
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::blocks::ownership::terraform_objects::ObjectPlan;
 use crate::config::model::cluster::topology_of_cluster_argument;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::refusals::SharedRefusal;
+use crate::config::refusals;
 use crate::config::schema::access::{AUTH, KEY, KEY_PREFIX, entity_name};
 use crate::core::access::AccessRefusal;
 use crate::core::reconcile::cluster_session::SharedPlanInfo;
@@ -69,7 +69,7 @@ pub fn plan_id_and_replacement(connections: &Connections, kind: &str, request: P
     }
     if stays && !is_movable && entity_name(&planned).is_unknown() {
         let resource_description = prior_entity.to_string();
-        diagnostics.push(AccessWarning::ReplacedBecauseNameIsUnknown { resource_description }.into());
+        diagnostics.push(warnings::access_name_unknown(resource_description));
     }
     if stays {
         diagnostics.append(prior_entity.refuse_if_at_two_terraform_addresses(
@@ -124,8 +124,8 @@ fn rename_warning(kind: &str, prior: &Value, planned: &Value) -> Option<Diagnost
     let old = entity_name(prior).as_str()?;
     let new = entity_name(planned).as_str().filter(|new| *new != old)?;
     match kind {
-        "role" => Some(AccessWarning::RoleRenamed { old, new }.into()),
-        "user" => Some(AccessWarning::UserRenamed { old, new }.into()),
+        "role" => Some(warnings::access_role_renamed(old, new)),
+        "user" => Some(warnings::access_user_renamed(old, new)),
         _ => None,
     }
 }
@@ -176,8 +176,8 @@ fn detect_duplicate_block(
     }
 
     let Some(key) = planned.known(KEY.key()) else {
-        let warning = AccessWarning::DeclaredTwice { kind: &entity.kind, resource_description: entity.to_string() };
-        return Some(warning.into());
+        let warning = warnings::access_declared_twice(&entity.kind, entity.to_string());
+        return Some(warning);
     };
     let refusal = AccessRefusal::DuplicateKey(key.to_owned()).into();
     Some(error_diagnostic("Two blocks manage one key", &refusal).at(KEY.key()))
@@ -195,11 +195,7 @@ fn refuse_moved_block(
     if !entity.record_plan_and_detect_moved_block(connections, plan == ObjectPlan::Delete, object_id) {
         return Diagnostics::new();
     }
-    Diagnostic::from(SharedRefusal::AccessResourceLacksMovedBlock {
-        unprefixed_resource_type: &entity.kind,
-        resource_description: entity.to_string(),
-    })
-    .into()
+    refusals::access_block_moved(&entity.kind, entity.to_string()).into()
 }
 
 /// Plans a delete, and returns the private state for it.

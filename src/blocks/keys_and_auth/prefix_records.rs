@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::ownership_claims::{KeyOrAuthEntity, record_directory};
-use super::warnings::AccessWarning;
+use super::warnings;
 use super::{AccessError, REFRESH_TIMEOUT, TargetCluster, manual_commands};
 use crate::config::schema::access::AUTH;
 use crate::core::access::prefix::{self, KeyRecord, PrefixRecord, Records};
@@ -202,7 +202,7 @@ pub fn overlap_refusal(block: &Value, record: &PrefixRecord) -> AccessRefusal {
 /// The warning after an import has taken `keys` from a record, which may be another state's.
 pub fn import_warning(block: &Value, record: &PrefixRecord, keys: &[String]) -> Diagnostic {
     let release = (keys.len() < record.keys.len()).then(|| release_command(block, record));
-    AccessWarning::KeysImported { from_prefix: &record.prefix, keys, release }.into()
+    warnings::access_keys_imported(release, &record.prefix, keys)
 }
 
 /// The value of a record from which another resource has taken keys. `None` if it has no key left, and is deleted.

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::cluster_token_or_name_and_addresses;
 use super::terraform_responses::error_diagnostic;
-use super::warnings::AccessWarning;
+use super::warnings;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::refusals::SharedRefusal;
+use crate::config::refusals;
 use crate::config::schema::access::{AUTH, KEY, KEY_PREFIX};
 use crate::core::access::AccessRefusal;
 use crate::core::access::regrouping::{KeyBlock, KeyFate, PlannedKeys, Regrouping};
@@ -105,13 +105,10 @@ fn record_keys(connections: &Connections, cluster: &str, planned: &PlannedKeys) 
 
 fn diagnostic(regrouping: Regrouping) -> Diagnostic {
     let refusal = match (regrouping.fate, &regrouping.from) {
-        (KeyFate::Unknown, _) => return AccessWarning::KeysMayMove(&regrouping).into(),
+        (KeyFate::Unknown, _) => return warnings::access_keys_may_move(&regrouping),
         (KeyFate::DeletedAsUnowned, _) => AccessRefusal::ConfiguredKeyListedAsOther(regrouping),
         (_, KeyBlock::Prefix(prefix)) if regrouping.from == regrouping.to => {
-            return Diagnostic::from(SharedRefusal::AccessResourceLacksMovedBlock {
-                unprefixed_resource_type: super::prefix_records::KIND,
-                resource_description: format!("the key prefix {prefix:?}"),
-            });
+            return refusals::access_block_moved(super::prefix_records::KIND, format!("the key prefix {prefix:?}"));
         }
         _ => AccessRefusal::KeysRegrouped(regrouping),
     };

@@ -1,7 +1,7 @@
 //! Builds the responses to Terraform for a refresh, a change or a delete of a user, a role, a key or access control.
 
 use super::ownership_claims::{KeyOrAuthEntity, record_object_event_in_run_notes};
-use super::warnings::AccessWarning;
+use super::warnings;
 use super::{AccessError, CONNECT_TIMEOUT, manual_commands};
 use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::model::cluster::ClusterModel;
@@ -60,12 +60,12 @@ async fn failed_refresh_diagnostic(
                 return Some(refusal);
             }
             let cluster = state.known(AUTH.cluster().name()).unwrap_or_default();
-            let warning = AccessWarning::NotRefreshedWithoutQuorum { cluster, why };
-            is_first_report("access without a quorum").then(|| warning.into())
+            let warning = warnings::access_not_refreshed(cluster, why);
+            is_first_report("access without a quorum").then(|| warning)
         }
         error => {
-            let warning = AccessWarning::RefreshFailed { resource_description, why: error_as_sentence(&error) };
-            Some(warning.into())
+            let warning = warnings::access_not_observed(resource_description, error_as_sentence(&error));
+            Some(warning)
         }
     }
 }
@@ -161,7 +161,7 @@ fn failed_delete_diagnostic(
     };
     let destroy_advice = match plan {
         PlannedClusterOutcome::Unknown if allows_unreachable => {
-            return AccessWarning::MayRemainInEtcd { resource_description, why, removal_command }.into();
+            return warnings::access_may_remain(resource_description, why, removal_command);
         }
         PlannedClusterOutcome::Unknown => {
             "\n\nThe provider can't tell whether this run destroys the cluster too. If it does, plan and apply again with ETCD_ALLOW_UNREACHABLE=true."

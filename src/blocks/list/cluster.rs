@@ -19,7 +19,6 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::schema::Schema;
 use crate::plugin::value::{Number, Value, from_value};
-use warnings::Warning;
 
 /// How long a server may take to accept the connection, and then to list its clusters.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(15);
@@ -106,7 +105,7 @@ impl ListResource for ClusterList {
                 }
                 Err(error) => {
                     let reason = error.to_string();
-                    diagnostics.push(Warning::ServerSkipped { server: name, reason }.into());
+                    diagnostics.push(warnings::list_server_skipped(name, reason));
                 }
             }
         }
@@ -125,8 +124,8 @@ impl ListResource for ClusterList {
                 let response = self.cluster_resource.import(context, import).await;
                 // List the cluster even if its import failed: a later run may succeed.
                 item.resource_state = Some(response.state).filter(|state| !state.is_null());
-                let warnings = response.diagnostics.into_iter().map(Warning::ClusterImportFailed);
-                item.diagnostics = warnings.map(Diagnostic::from).collect();
+                let warnings = response.diagnostics.into_iter().map(warnings::list_cluster_not_read);
+                item.diagnostics = warnings.collect();
             }
             sender.send(item);
         }

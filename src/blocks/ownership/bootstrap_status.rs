@@ -7,12 +7,12 @@ use crate::config::model::bootstrap_phase::{
     PHASE_BOOTSTRAPPED, PHASE_NEEDS_NEW_PERMITS, PHASE_PERMITS_ISSUED, set_phase,
 };
 use crate::config::schema::cluster::CLUSTER;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::core::membership::bootstrap::phase::RefreshedBootstrapState;
 use crate::core::reconcile::cluster::ReconcileClusterOutcome;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 /// Writes the bootstrap phase that a refresh found into the state, and records it in the session for the plan. Returns
@@ -29,9 +29,7 @@ pub fn record_refreshed_bootstrap_phase(
     }
     session.cluster_observations.record_all_data_lost(bootstrap.all_data_is_lost);
     let cluster_name = state.known(CLUSTER.name()).unwrap_or_default();
-    let warning = bootstrap
-        .all_data_is_lost
-        .then(|| Diagnostic::from(SharedWarning::ClusterDataLost { distribution, cluster_name }));
+    let warning = bootstrap.all_data_is_lost.then(|| warnings::cluster_lost(distribution, cluster_name));
     warning.into_iter().collect()
 }
 

@@ -13,12 +13,6 @@ use crate::etcd::version::Version;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
-pub(crate) enum ChangeOrderRefusal {
-    ChangesNeedTwoApplies,
-}
-
 fn cluster_server_names(member: &Value) -> BTreeSet<&String> {
     member.known(MEMBER.cluster().servers()).into_iter().flatten().map(|(name, _)| name).collect()
 }
@@ -108,6 +102,5 @@ pub(crate) fn refuse_replace_with_new_minor_version(planned: &Value, other_minor
 }
 
 fn needs_two_applies_error(detail: String) -> Diagnostic {
-    Diagnostic::error("These changes need two applies", detail)
-        .with_default_code(Some(ChangeOrderRefusal::ChangesNeedTwoApplies.into()))
+    Diagnostic::refusal("changes-need-two-applies", "These changes need two applies", detail)
 }

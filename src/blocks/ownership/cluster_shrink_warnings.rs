@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::config::schema::cluster::CLUSTER;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::core::membership::member::join_and_restart_order::retained_server_count_if_below_quorum;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
@@ -17,13 +17,13 @@ pub(crate) fn warn_if_cluster_shrinks_before_joins(prior: &Value, planned: &Valu
     let only_in = |names: &BTreeSet<&String>, other_names| {
         Vec::from_iter(names.difference(other_names).map(|name| name.as_str())).join(", ")
     };
-    let warning = SharedWarning::PlanShrinksClusterBeforeAdding {
-        cluster: prior.known(CLUSTER.name())?,
-        smallest_member_count: retained_server_count_if_below_quorum(&before, &after)?,
-        removed_servers: only_in(&before, &after),
-        added_servers: only_in(&after, &before),
-    };
-    Some(warning.into())
+    let warning = warnings::few_servers_stay(
+        prior.known(CLUSTER.name())?,
+        retained_server_count_if_below_quorum(&before, &after)?,
+        only_in(&before, &after),
+        only_in(&after, &before),
+    );
+    Some(warning)
 }
 
 /// Appends the numbers of voters and of `servers` to each error, if a failed step has left the cluster with fewer

@@ -6,7 +6,7 @@ use crate::config::distribution_wording::Distribution;
 use crate::config::field::Field;
 use crate::config::model::server::{DEFAULT_CLIENT_PORT, DEFAULT_PEER_PORT, ServerModel};
 use crate::config::schema::server::SERVER;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// Returns a warning that says where the data of an earlier cluster is, before an empty one is bootstrapped. `None`
@@ -16,9 +16,8 @@ pub fn moved_aside_data_warning(
     cluster: &str,
     moved_aside_dirs_by_server: &BTreeMap<String, Vec<String>>,
 ) -> Option<Diagnostic> {
-    (!moved_aside_dirs_by_server.is_empty()).then(|| {
-        SharedWarning::BootstrappedWithoutEarlierData { distribution, cluster, moved_aside_dirs_by_server }.into()
-    })
+    (!moved_aside_dirs_by_server.is_empty())
+        .then(|| warnings::founded_empty(distribution, cluster, moved_aside_dirs_by_server))
 }
 
 /// Returns advice on how to keep the cluster that is already on the servers, with `moved` or `import` blocks.

@@ -11,9 +11,8 @@ use crate::config::schema::server::SERVER;
 use crate::core::membership::servers::machine_replacement::{MachinePlan, UnavailableServers, find_quorum_risk};
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::fleet::members::absent_members::AbsentMembers;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
-use warnings::MachineReplacementDiagnostic;
 
 /// Warns of a plan that may replace too many machines of a bootstrapped cluster, or refuses it while the old machines
 /// still work. A new `instance_id` that is known belongs to a machine that exists. `absent_members` queries
@@ -59,12 +58,12 @@ pub async fn check_replacements_keep_quorum(
         if risk.quorum_loss_is_certain && can_prevent_loss {
             let replaced = risk.replaced_servers.iter().filter(|name| machines[*name] == MachinePlan::Replaced);
             let (with_unknown_id, with_new_id) = replaced.cloned().partition(has_unknown_id);
-            MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk, with_new_id, with_unknown_id }
+            warnings::machines_protected(cluster, risk, with_new_id, with_unknown_id)
         } else {
-            MachineReplacementDiagnostic::MayLoseQuorum { cluster, risk }
+            warnings::machines_may_be_replaced(cluster, risk)
         }
     });
-    finding.into_iter().map(Diagnostic::from).collect()
+    finding.into_iter().collect()
 }
 
 /// What the plan of a cluster does with the machine of each server in its state.
@@ -145,7 +144,7 @@ pub fn record_unavailable_servers<'a>(
     }
 
     let cluster = state.known(CLUSTER.name()).unwrap_or_default();
-    Diagnostic::from(MachineReplacementDiagnostic::MachinesAreNew { cluster, servers: new_machines }).into()
+    warnings::machines_are_new(cluster, new_machines).into()
 }
 
 #[cfg(test)]

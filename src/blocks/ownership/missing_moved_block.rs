@@ -3,10 +3,10 @@
 
 use crate::config::field::Field;
 use crate::config::model::server::has_another_instance_id;
-use crate::config::refusals::SharedRefusal;
+use crate::config::refusals;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::core::membership::servers::machine_replacement::MachinePlan;
 use crate::core::membership::terraform::missing_moved_block::{MemberObjectPlan, MissingMovedBlock};
 use crate::core::reconcile::cluster_session::ClusterSession;
@@ -67,9 +67,7 @@ pub(super) fn record_and_check_member_plan(
         return None;
     }
     Some(match finding {
-        MissingMovedBlock::MemberMayLeave => SharedWarning::MemberLacksMovedBlock { resource_type, server }.into(),
-        MissingMovedBlock::MemberWouldLeave => {
-            SharedRefusal::MemberWouldLeaveWithoutMovedBlock { resource_type, server }.into()
-        }
+        MissingMovedBlock::MemberMayLeave => warnings::member_block_renamed(resource_type, server),
+        MissingMovedBlock::MemberWouldLeave => refusals::member_block_moved(resource_type, server),
     })
 }

@@ -8,44 +8,37 @@ use crate::fleet::members::warnings::OUTDATED_STATE_ADVICE;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "older-state-")]
-pub(crate) enum OutdatedStateRefusal {
-    #[strum(serialize = "token")]
-    ServersWithUnknownToken(Vec<String>),
-    #[strum(serialize = "authorities")]
-    CasNotInState(Vec<String>),
-    /// The address translation rules of a k3s cluster would drop these voters, whose servers are not in the state.
-    #[strum(serialize = "voters")]
-    VotersNotInState(Vec<String>),
+pub(crate) fn older_state_token(cluster: &str, servers: &[String]) -> Diagnostic {
+    let evidence = format!(
+        "The servers {} share a cluster token that is in neither the state nor the configuration. This happens after a restore or a recovery.",
+        servers.join(", ")
+    );
+    refusal("older-state-token", cluster, &evidence)
 }
 
-impl OutdatedStateRefusal {
-    pub(crate) fn into_diagnostic(self, cluster: &str) -> Diagnostic {
-        let code: &'static str = (&self).into();
-        let evidence = match self {
-            Self::ServersWithUnknownToken(servers) => format!(
-                "The servers {} share a cluster token that is in neither the state nor the configuration. This happens after a restore or a recovery.",
-                servers.join(", ")
-            ),
-            Self::CasNotInState(servers) => format!(
-                "The servers {} trust only CAs that are in neither the state nor the configuration. This happens after a CA rotation. An apply would \
-                 make these servers trust the retired CA again.",
-                servers.join(", ")
-            ),
-            Self::VotersNotInState(members) => format!(
-                "These members vote in the cluster, but their servers are in neither the state nor the configuration: {}. This apply would remove \
-                 the rules by which the other servers reach them.",
-                members.join(", ")
-            ),
-        };
-        let summary = format!("This state may be older than the cluster {cluster}");
-        Diagnostic::error(
-            summary,
-            format!("{evidence} This step changed nothing. {RESTORED_MACHINES_ADVICE}.\n\n{OUTDATED_STATE_ADVICE}"),
-        )
-        .with_default_code(Some(code))
-    }
+pub(crate) fn older_state_authorities(cluster: &str, servers: &[String]) -> Diagnostic {
+    let evidence = format!(
+        "The servers {} trust only CAs that are in neither the state nor the configuration. This happens after a CA rotation. An apply would \
+         make these servers trust the retired CA again.",
+        servers.join(", ")
+    );
+    refusal("older-state-authorities", cluster, &evidence)
+}
+
+/// The address translation rules of a k3s cluster would drop these voters, whose servers are not in the state.
+pub(crate) fn older_state_voters(cluster: &str, members: &[String]) -> Diagnostic {
+    let evidence = format!(
+        "These members vote in the cluster, but their servers are in neither the state nor the configuration: {}. This apply would remove \
+         the rules by which the other servers reach them.",
+        members.join(", ")
+    );
+    refusal("older-state-voters", cluster, &evidence)
+}
+
+fn refusal(code: &'static str, cluster: &str, evidence: &str) -> Diagnostic {
+    let detail =
+        format!("{evidence} This step changed nothing. {RESTORED_MACHINES_ADVICE}.\n\n{OUTDATED_STATE_ADVICE}");
+    Diagnostic::refusal(code, format!("This state may be older than the cluster {cluster}"), detail)
 }
 
 /// Records the servers of the prior state and of the plan in the session, for the refreshes of the members.

@@ -8,7 +8,7 @@ use super::bootstrap_status::{
 use super::terraform_objects::{ObjectPlan, refuse_if_at_two_terraform_addresses};
 use crate::config::field::Field;
 use crate::config::model::private_state::PrivateState;
-use crate::config::refusals::SharedRefusal;
+use crate::config::refusals;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::server::SERVER;
@@ -98,7 +98,7 @@ pub fn record_and_check_planned_delete(
     if prior.known(CLUSTER.deletion_protection()) == Some(true) {
         let resource_type = types.cluster_resource_type;
         let cluster_name = &cluster.name;
-        diagnostics.push(SharedRefusal::ClusterDeletionProtected { resource_type, cluster_name }.into());
+        diagnostics.push(refusals::cluster_deletion_protected(resource_type, cluster_name));
     }
     if cluster_has_data(connections, types, prior) {
         let successor = connections.with_planned_clusters(types.cluster_resource_type, |clusters| {
@@ -181,11 +181,5 @@ fn replaced_by_empty_cluster_refusal(
     old: &PlannedCluster,
     new: &PlannedCluster,
 ) -> Diagnostic {
-    SharedRefusal::WouldReplaceClusterByEmptyOne {
-        cluster_resource_type: types.cluster_resource_type,
-        member_resource_type: types.member_resource_type,
-        old_name: &old.name,
-        new_name: &new.name,
-    }
-    .into()
+    refusals::cluster_replaced_by_empty(types.cluster_resource_type, types.member_resource_type, &old.name, &new.name)
 }

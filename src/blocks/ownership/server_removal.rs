@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use crate::config::distribution_wording::Distribution;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::servers::removal::ServerRemovalRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -26,9 +25,7 @@ pub(crate) fn decode_prior<T>(
         let detail = format!(
             "This step changed nothing. Put back a copy of the state from before it was edited or damaged.{causes}"
         );
-        Diagnostic::error("The state of the cluster can't be read", detail)
-            .with_default_code(Some(RefusalCode::StateUnreadable.into()))
-            .into()
+        Diagnostic::refusal("state-unreadable", "The state of the cluster can't be read", detail).into()
     })
 }
 

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use super::missing_moved_block;
 use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
-use crate::config::refusals::SharedRefusal;
+use crate::config::refusals;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::leaving::PlannedClusterOutcome;
 use crate::core::membership::terraform::missing_moved_block::MemberObjectPlan;
@@ -183,7 +183,7 @@ pub fn refuse_if_at_two_terraform_addresses(
         connections.reset_for_new_terraform_run();
         return Diagnostics::new();
     }
-    Diagnostic::from(SharedRefusal::StateHasResourceTwice { resource_type, resource_description }).into()
+    refusals::resource_at_two_addresses(resource_type, resource_description).into()
 }
 
 /// Records that this plan keeps or deletes an object. Returns whether another provider alias does the opposite to a

@@ -2,9 +2,8 @@
 
 use super::errors::TakeSnapshotError;
 use super::take::TakenSnapshot;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::snapshot::SNAPSHOT;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::core::membership::maintenance::snapshot::SnapshotRefusal;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::store::destination::SnapshotDestination;
@@ -32,9 +31,9 @@ pub fn snapshot_failed_error(
     let code: Option<&'static str> = match error {
         TakeSnapshotError::NoSuitableMember(refusal) => Some(refusal.into()),
         TakeSnapshotError::NoMemberReachable(_) => Some(SnapshotRefusal::NoMemberResponds.into()),
-        TakeSnapshotError::NotEnoughFreeSpace { .. } => Some(RefusalCode::SnapshotNoFreeSpace.into()),
-        TakeSnapshotError::WouldFillDatabase { .. } => Some(RefusalCode::SnapshotFillsDatabase.into()),
-        TakeSnapshotError::TimedOut { .. } => Some(RefusalCode::SnapshotTimeout.into()),
+        TakeSnapshotError::NotEnoughFreeSpace { .. } => Some("snapshot-no-room"),
+        TakeSnapshotError::WouldFillDatabase { .. } => Some("snapshot-fills-database"),
+        TakeSnapshotError::TimedOut { .. } => Some("snapshot-timeout"),
         _ => None,
     };
     Diagnostic::error(
@@ -54,22 +53,17 @@ fn capitalize(text: &str) -> String {
 /// The warnings after a snapshot was stored: that it may be stale or was streamed, that another file was kept, and that
 /// old ones were not deleted. `prune_result` is the outcome of the retention.
 pub fn stored_snapshot_warnings(snapshot: &TakenSnapshot, prune_result: &std::io::Result<Vec<String>>) -> Diagnostics {
-    let stale_warning = snapshot.member_had_no_leader.then_some(SharedWarning::SnapshotFromMemberWithoutLeader {
-        member: &snapshot.source_server,
-        revision: snapshot.snapshot_info.revision,
-    });
+    let stale_warning = snapshot
+        .member_had_no_leader
+        .then_some(warnings::snapshot_may_be_old(&snapshot.source_server, snapshot.snapshot_info.revision));
     let stream_warning = snapshot
         .why_not_saved
         .as_deref()
-        .map(|why_not_saved| SharedWarning::SnapshotStreamed { member: &snapshot.source_server, why_not_saved });
+        .map(|why_not_saved| warnings::snapshot_streamed(&snapshot.source_server, why_not_saved));
     let new_snapshot_file = &snapshot.file;
     let kept_warning =
-        snapshot.kept_file.as_deref().map(|kept_file| SharedWarning::FileAtPathKept { new_snapshot_file, kept_file });
+        snapshot.kept_file.as_deref().map(|kept_file| warnings::snapshot_file_kept(new_snapshot_file, kept_file));
     let retention_warning =
-        prune_result.as_ref().err().map(|error| SharedWarning::PruningOldSnapshotsFailed { new_snapshot_file, error });
-    [stale_warning, stream_warning, kept_warning, retention_warning]
-        .into_iter()
-        .flatten()
-        .map(Diagnostic::from)
-        .collect()
+        prune_result.as_ref().err().map(|error| warnings::old_snapshots_not_deleted(new_snapshot_file, error));
+    [stale_warning, stream_warning, kept_warning, retention_warning].into_iter().flatten().collect()
 }

@@ -1,7 +1,7 @@
 //! Refuses snapshots that go to a bucket unencrypted, unless the user says that they should.
 
 use crate::config::schema::snapshot::SNAPSHOT;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::{Diagnostic, Severity};
 use crate::plugin::value::Value;
@@ -17,13 +17,13 @@ pub fn check_bucket_encryption(
     is_emergency: bool,
 ) -> Option<Diagnostic> {
     if !is_plain(planned) {
-        return is_plain(prior).then(|| SharedWarning::UnencryptedSnapshotsRemain { bucket_location }.into());
+        return is_plain(prior).then(|| warnings::plaintext_copies_stay(bucket_location));
     }
     if planned.get(SNAPSHOT.plaintext()).is_unknown() || planned.known(SNAPSHOT.plaintext()) == Some(true) {
         return None;
     }
     let severity = if is_emergency || terraform_command::is_destroy() { Severity::Warning } else { Severity::Error };
-    Some(SharedWarning::BucketSnapshotsNotEncrypted { bucket_location, severity }.into())
+    Some(warnings::bucket_not_encrypted(bucket_location, severity))
 }
 
 fn is_plain(bucket: &Value) -> bool {

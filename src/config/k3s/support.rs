@@ -1,8 +1,7 @@
 //! Which blocks take a k3s cluster as their `cluster`, and what the others advise.
 
-use super::warnings::K3sWarning;
+use super::warnings;
 use crate::config::model::k3s::{has_embedded_etcd, is_k3s_cluster};
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::member::MEMBER;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -15,14 +14,14 @@ pub(crate) fn check_cluster_argument(block: &str, config: &Value) -> Option<Diag
         return None;
     }
     if !has_embedded_etcd(cluster)? {
-        return Some(Diagnostic::from(K3sWarning::ClusterHasDatastore { block }).at(MEMBER.cluster()));
+        return Some(warnings::k3s_cluster_has_datastore(block).at(MEMBER.cluster()));
     }
     let detail = format!(
         "`cluster` is an etcd_k3s_cluster, and this block needs an etcd_cluster. This step changed nothing. Remove the block. {}",
         alternative_to(block)?
     );
     let error = Diagnostic::error(format!("{block} does not work with k3s"), detail).at(MEMBER.cluster());
-    Some(error.with_default_code(Some(RefusalCode::K3sClusterUnsupported.into())))
+    Some(error.with_default_code(Some("k3s-cluster-unsupported")))
 }
 
 /// `None` if the block works with the embedded etcd.

@@ -4,9 +4,9 @@ use time::format_description::well_known::Rfc3339;
 use time::{Duration, OffsetDateTime};
 
 use crate::config::field::Field;
-use crate::config::refusals::{RefusalCode, SharedRefusal};
+use crate::config::refusals::{self};
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, CaModel, TLS};
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::etcd::certificates::{
     Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, ca_suitability, count_certificates, parse,
     parse_all,
@@ -123,10 +123,7 @@ fn check_ca_by_issuing_test_certificate(
         "etcd would reject the certificates that this CA signs: {problem}. This step changed nothing on any server. Use a different CA certificate, or leave \
          the attribute out to have the provider create a CA."
     );
-    Some(
-        Diagnostic::error(format!("The {kind} CA can't be used"), detail)
-            .with_default_code(Some(RefusalCode::CaUnusable.into())),
-    )
+    Some(Diagnostic::refusal("authority-unfit", format!("The {kind} CA can't be used"), detail))
 }
 
 /// Refuses to make the present peer CA the client CA, or the reverse: certificates that it signed are still in use.
@@ -148,7 +145,7 @@ fn refuse_swapped_cas(
         .find(|ca| was_client_ca(ca) && !was_peer_ca(ca))
         .or_else(|| client_cas.iter().find(|ca| was_peer_ca(ca) && !was_client_ca(ca)))?;
     let ca_subject = &swapped_ca.subject;
-    Some(SharedRefusal::PeerAndClientCaSwapped { ca_subject }.into())
+    Some(refusals::authority_swapped(ca_subject))
 }
 
 fn error_as_sentence(error: &CertificateError) -> String {
@@ -176,27 +173,27 @@ pub(crate) fn check_ca_validity(
     }
     let kind = kind.to_string();
     if ca.not_after <= now {
-        return Diagnostic::from(SharedWarning::CaExpired {
+        return warnings::authority_expired(
             subject,
-            peer_or_client: kind,
+            kind,
             expiry,
             attribute_path,
-            is_user_supplied: origin.is_user_supplied,
-            is_used_by_cluster: origin.is_used_by_cluster,
-        })
+            origin.is_user_supplied,
+            origin.is_used_by_cluster,
+        )
         .into();
     }
     if ca.not_after - now < EXPIRY_WARNING_PERIOD {
         let days_left = (ca.not_after - now).whole_days();
-        return Diagnostic::from(SharedWarning::CaExpiresSoon {
+        return warnings::authority_expires_soon(
             subject,
-            peer_or_client: kind,
+            kind,
             expiry,
             attribute_path,
-            is_user_supplied: origin.is_user_supplied,
+            origin.is_user_supplied,
             days_left,
-            missing_step: origin.missing_step,
-        })
+            origin.missing_step,
+        )
         .into();
     }
     Diagnostics::new()
@@ -224,7 +221,7 @@ pub(crate) fn check_cas_are_separate(
     let Some(reason) = reasons.next() else {
         return warn_if_client_ca_may_chain_to_peer_ca(peer_cas, client_cas);
     };
-    Diagnostic::from(SharedWarning::PeersAndClientsShareCa { reason, severity }).into()
+    warnings::authority_shared(reason, severity).into()
 }
 
 /// Warns if the client CA may chain to the peer CA through an intermediate CA that is in neither bundle. A client can
@@ -243,7 +240,7 @@ fn warn_if_client_ca_may_chain_to_peer_ca(peer_cas: &[CertificateInfo], client_c
     let Some((client_ca, peer_ca)) = possible_chain else {
         return Diagnostics::new();
     };
-    Diagnostic::from(SharedWarning::ClientCaHasUnknownIssuer { client_ca, peer_ca }).into()
+    warnings::authority_of_unknown_issuer(client_ca, peer_ca).into()
 }
 
 /// Whether two PEM texts hold the same certificate, even if the texts differ: a file may have comments or a different
@@ -314,7 +311,7 @@ pub fn check_ca_private_key(
     let detail = format!(
         "{key_source} does not match the {kind} CA of the cluster {name}. {reason} This step changed nothing. {advice}"
     );
-    let diagnostic = Diagnostic::error(summary, detail).with_default_code(Some(RefusalCode::CaKeyMismatch.into()));
+    let diagnostic = Diagnostic::refusal("authority-key-mismatch", summary, detail);
     Some(match attribute {
         Some(attribute) => diagnostic.at(attribute),
         None => diagnostic,

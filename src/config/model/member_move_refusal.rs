@@ -1,9 +1,9 @@
 //! Refuses a member that would move to another server. Terraform would replace it, and with `count` it would replace
 //! several at once.
 
-use crate::config::refusals::SharedRefusal;
+use crate::config::refusals;
 use crate::config::schema::member::MEMBER;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 /// Returns an error if the plan moves a member to a different server. `resource_type` is the member's, for the
@@ -15,7 +15,7 @@ pub fn refuse_move_to_other_server(resource_type: &str, prior: &Value, planned: 
     if old_server == new_server {
         return Diagnostics::new();
     }
-    Diagnostic::from(SharedRefusal::WouldMoveMemberToOtherServer { resource_type, old_server, new_server }).into()
+    refusals::member_server_changed(resource_type, old_server, new_server).into()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
@@ -17,7 +17,7 @@ pub fn warn_of_similar_names(cluster: &Value) -> Vec<Diagnostic> {
         spellings.entry(name.to_lowercase().split_whitespace().collect()).or_default().insert(name);
     }
     let similar = spellings.into_values().filter(|names| names.len() > 1);
-    similar.map(|names| SharedWarning::NetworkNamesSimilar { names }.into()).collect()
+    similar.map(|names| warnings::network_names_similar(names)).collect()
 }
 
 #[cfg(test)]

@@ -63,10 +63,10 @@ impl ClusterHealth {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
+#[derive(Clone, Debug, PartialEq, strum::IntoStaticStr)]
 pub enum HealthProblem {
     /// Too few voters are healthy.
+    #[strum(serialize = "no-quorum")]
     NoQuorum {
         /// The number of healthy voters.
         healthy: usize,
@@ -74,6 +74,7 @@ pub enum HealthProblem {
         voters: usize,
     },
     /// Too few voters are known to be healthy, but together with the unreachable ones there may be a quorum.
+    #[strum(serialize = "quorum-unknown")]
     QuorumUnknown {
         /// The number of voters that are known to be healthy.
         healthy: usize,
@@ -82,8 +83,10 @@ pub enum HealthProblem {
         voters: usize,
     },
     /// A member is cut from the leader, and another member reaches all.
+    #[strum(serialize = "stranded")]
     Stranded(Rescue),
     /// The cluster serves quorum reads, but commits no writes.
+    #[strum(serialize = "writes-stalled")]
     WritesStalled(WriteStall),
     /// The members do not all follow the same leader.
     #[strum(serialize = "leaders-differ")]
@@ -99,6 +102,7 @@ pub enum HealthProblem {
     #[strum(serialize = "port-taken")]
     PortInUse { server: String, port: u16, process: String },
     /// The named server's disk is slow: a synchronous write takes this many ms.
+    #[strum(serialize = "slow-disk")]
     SlowDisk(String, f64),
     /// The longest round trip is too long for the election timeout. The fields are the pair, its round trip, and the
     /// timeout, both in ms.
@@ -108,6 +112,7 @@ pub enum HealthProblem {
     #[strum(serialize = "packet-loss")]
     PacketLoss(ObservedPeerConnection, f64),
     /// The named server's member does not respond or takes part in no quorum, for the given reason.
+    #[strum(serialize = "unhealthy")]
     Unhealthy { server: String, reason: String },
     /// The named server's member is not in the member list.
     #[strum(serialize = "not-listed")]
@@ -116,6 +121,7 @@ pub enum HealthProblem {
     #[strum(serialize = "foreign-member")]
     MemberOutsideConfiguration(String),
     /// A member has raised an alarm.
+    #[strum(serialize = "alarm")]
     Alarm { server: String, alarm: String },
     /// An alarm was raised by a member that is on none of the configured servers. The fields are the member and the
     /// alarm.
@@ -353,17 +359,17 @@ fn is_round_trip_too_long_for_election(round_trip: f64, election_timeout_ms: u32
 }
 
 /// A warning about a member that passed verification.
-#[derive(Clone, Debug, PartialEq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "member-")]
+#[derive(Clone, Debug, PartialEq, strum::IntoStaticStr)]
 pub enum HealthWarning {
     /// The member's disk is slow: a synchronous write takes this many ms.
+    #[strum(serialize = "member-slow-disk")]
     SlowDisk(f64),
     /// The server's clock differs by this many ms from that of the machine that runs Terraform.
-    #[strum(serialize = "clock-offset")]
+    #[strum(serialize = "member-clock-offset")]
     ClockSkew(i64),
     /// The round trip to a peer is too long for the election timeout. The fields are the peer, the round trip and the
     /// timeout, both in ms.
-    #[strum(serialize = "peer-too-far")]
+    #[strum(serialize = "member-peer-too-far")]
     RoundTripToPeerTooLong { peer: String, round_trip_ms: f64, timeout_ms: u32 },
 }
 

@@ -82,39 +82,38 @@ impl ObservedServer {
 }
 
 /// Why a server prevents a k3s cluster from being bootstrapped, or k3s from being started.
-#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "k3s-")]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum K3sStartRefusal {
-    #[strum(serialize = "unreached")]
+    #[strum(serialize = "k3s-unreached")]
     Unreachable(String),
-    #[strum(serialize = "other-cluster")]
+    #[strum(serialize = "k3s-other-cluster")]
     BelongsToOtherCluster { name: String, id: String },
     /// The server holds etcd data that belongs to no cluster of this provider.
-    #[strum(serialize = "unmanaged-data")]
+    #[strum(serialize = "k3s-unmanaged-data")]
     HasUnknownEtcdData,
     /// Nothing is mounted at this mount point, which is for k3s' data.
-    #[strum(serialize = "disk-not-mounted")]
+    #[strum(serialize = "k3s-disk-not-mounted")]
     DataDiskUnmounted(String),
     /// The server holds the data of a datastore other than etcd, at this path.
-    #[strum(serialize = "other-datastore")]
+    #[strum(serialize = "k3s-other-datastore")]
     HasNonEtcdDatastore(String),
     /// The server has a k3s that was installed by other means.
-    #[strum(serialize = "foreign-installation")]
+    #[strum(serialize = "k3s-foreign-installation")]
     K3sInstalledByOtherMeans(String),
     /// The server lacks something that address translation needs. The text is the message.
-    #[strum(serialize = "no-address-translation")]
+    #[strum(serialize = "k3s-no-address-translation")]
     MissingNatRequirement(String),
     /// A default of the provider would override this option of the server's own configuration.
-    #[strum(serialize = "option-overridden")]
+    #[strum(serialize = "k3s-option-overridden")]
     OwnOptionOverridden { own: Box<own_options::OwnOption>, default: String },
     /// The server's member was removed from the cluster, and no other server holds data.
-    #[strum(serialize = "member-removed")]
+    #[strum(serialize = "k3s-member-removed")]
     MemberRemovedAndNoOtherData,
     /// No server has data or the bootstrap permit.
-    #[strum(serialize = "no-permit")]
+    #[strum(serialize = "k3s-no-permit")]
     NoBootstrapPermit,
     /// The cluster resource has not written its ID and its address translation to the server.
-    #[strum(serialize = "unprepared")]
+    #[strum(serialize = "k3s-unprepared")]
     NotPreparedByClusterResource,
 }
 

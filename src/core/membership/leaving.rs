@@ -76,30 +76,31 @@ pub enum LeaveDecision {
     Refuse(LeavingRefusal),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "leaving-")]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum LeavingRefusal {
     /// The healthy voters that would remain are not a quorum of all remaining voters.
-    #[strum(serialize = "breaks-quorum")]
+    #[strum(serialize = "leaving-breaks-quorum")]
     WouldLoseQuorum { remaining_voters: usize, healthy_remaining_voters: usize },
     /// No other voter reaches all that would remain.
+    #[strum(serialize = "leaving-bridges-cut")]
     BridgesCut(super::peers::cuts::CutPair),
     /// No member responds, and other members may still be running.
+    #[strum(serialize = "leaving-no-quorum")]
     NoQuorum,
     /// The member is the last one of a cluster that is to stay, so a new member would find nothing to join.
-    #[strum(serialize = "last-member")]
+    #[strum(serialize = "leaving-last-member")]
     LastMemberOfRetainedCluster,
     /// The server is to be replaced, and no other server of its cluster runs.
-    #[strum(serialize = "last-server")]
+    #[strum(serialize = "leaving-last-server")]
     WouldReplaceLastRunningServer,
     /// The member is the last one, and the members that are planned for other servers have not joined yet.
-    #[strum(serialize = "successors-pending")]
+    #[strum(serialize = "leaving-successors-pending")]
     NewMembersNotJoinedYet {
         /// The names of the servers whose members have not joined yet.
         servers_not_joined_yet: Vec<String>,
     },
     /// The voters hold different data, and this member's may be right.
-    #[strum(serialize = "data-differs")]
+    #[strum(serialize = "leaving-data-differs")]
     VotersDataDiffers(Box<super::data::consistency::DataDivergence>),
 }
 

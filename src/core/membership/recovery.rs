@@ -81,33 +81,34 @@ pub(crate) enum RecoveryDecision {
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "recovery-")]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum RecoveryRefusal {
     /// The server is named in `lost`, but responds.
-    #[strum(serialize = "lost-server-answers")]
+    #[strum(serialize = "recovery-lost-server-answers")]
     ServerDeclaredLostResponds,
     /// The server is unreachable for this reason, and is not named in `lost`.
-    #[strum(serialize = "unreached")]
+    #[strum(serialize = "recovery-unreached")]
     Unreachable(String),
     /// The server is named in `lost`, but neither the state nor a member knows it.
-    #[strum(serialize = "unknown-server")]
+    #[strum(serialize = "recovery-unknown-server")]
     UnknownServerDeclaredLost,
-    #[strum(serialize = "unknown-voter-answers")]
+    #[strum(serialize = "recovery-unknown-voter-answers")]
     VoterNotInStateResponds,
+    #[strum(serialize = "recovery-adoption-unfinished")]
     AdoptionUnfinished,
     /// The server's member knows a leader, so the cluster has a quorum and needs no recovery.
-    #[strum(serialize = "leader-exists")]
+    #[strum(serialize = "recovery-leader-exists")]
     ClusterHasLeader,
     /// The survivor holds no member data to recover from.
-    #[strum(serialize = "no-data")]
+    #[strum(serialize = "recovery-no-data")]
     SurvivorHasNoData,
     /// The survivor has to start once during the recovery, but its member can't start.
+    #[strum(serialize = "recovery-survivor-cannot-start")]
     SurvivorCannotStart(StartFailure),
-    #[strum(serialize = "other-cluster")]
+    #[strum(serialize = "recovery-other-cluster")]
     BelongsToOtherCluster(Option<String>),
     /// The reachable servers still hold the data of a quorum, so the cluster can be repaired without a recovery.
-    #[strum(serialize = "quorum-remains")]
+    #[strum(serialize = "recovery-quorum-remains")]
     QuorumStillHasData {
         voters_with_data: usize,
         voters: usize,
@@ -115,7 +116,7 @@ pub enum RecoveryRefusal {
         remedy: Remedy,
     },
     /// The server's member has committed entries that the survivor lacks.
-    #[strum(serialize = "survivor-behind")]
+    #[strum(serialize = "recovery-survivor-behind")]
     AheadOfSurvivor {
         index: u64,
         survivor_index: u64,
@@ -123,35 +124,27 @@ pub enum RecoveryRefusal {
         best_server: String,
     },
     /// The server has data, which could not be compared with the survivor's for this reason.
-    #[strum(serialize = "index-unreadable")]
+    #[strum(serialize = "recovery-index-unreadable")]
     CommitIndexUnreadable(String),
     /// A disk is mounted at this path inside the member's data.
-    #[strum(serialize = "disk-in-data")]
+    #[strum(serialize = "recovery-disk-in-data")]
     MountPointInsideData(String),
+    #[strum(serialize = "recovery-disk-read-only")]
     DiskReadOnly(String),
     /// The server has new addresses, but its member is still at the old ones. This variant and the next three apply
     /// only to rollbacks.
-    #[strum(serialize = "old-machine-answers")]
+    #[strum(serialize = "recovery-old-machine-answers")]
     OldMachineStillHasMember,
     /// The server already has data of the new cluster, but from a different snapshot, with this checksum if it is
     /// known.
-    #[strum(serialize = "other-snapshot")]
+    #[strum(serialize = "recovery-other-snapshot")]
     RestoredFromOtherSnapshot(Option<String>),
-    #[strum(serialize = "version-too-old")]
-    EtcdTooOldForSnapshot {
-        installed_minor: u64,
-        required_minor: u64,
-    },
-    #[strum(serialize = "quota-too-small")]
-    QuotaTooSmallForSnapshot {
-        quota: u64,
-        snapshot_size: u64,
-    },
-    #[strum(serialize = "no-room")]
-    NotEnoughFreeSpace {
-        free_bytes: u64,
-        needed_bytes: u64,
-    },
+    #[strum(serialize = "recovery-version-too-old")]
+    EtcdTooOldForSnapshot { installed_minor: u64, required_minor: u64 },
+    #[strum(serialize = "recovery-quota-too-small")]
+    QuotaTooSmallForSnapshot { quota: u64, snapshot_size: u64 },
+    #[strum(serialize = "recovery-no-room")]
+    NotEnoughFreeSpace { free_bytes: u64, needed_bytes: u64 },
 }
 
 impl RecoveryRefusal {

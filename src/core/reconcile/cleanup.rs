@@ -134,21 +134,21 @@ pub fn servers_still_in_cluster(outcomes: &[(String, CleanupOutcome)]) -> BTreeS
 }
 
 /// Why the cleanup skipped a server that has a leftover member.
-#[derive(Clone, Debug, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "server-removal-")]
+#[derive(Clone, Debug, thiserror::Error, strum::IntoStaticStr)]
 pub enum CleanupSkipReason {
     #[error("no quorum of the cluster answers anymore")]
+    #[strum(serialize = "server-removal-no-quorum")]
     NoQuorum,
     /// The deadline passed during the wait for the turn to change the cluster.
     #[error(transparent)]
-    #[strum(serialize = "turn-timeout")]
+    #[strum(serialize = "server-removal-turn-timeout")]
     TimedOutWaitingForTurn(TimedOutWaitingForTurn),
     #[error("{0}")]
-    #[strum(serialize = "lock-failed")]
+    #[strum(serialize = "server-removal-lock-failed")]
     ClusterLockFailed(String),
     /// The server's member is in the member list again, because another run added it.
     #[error("a different Terraform run has added the server's member to the cluster again")]
-    #[strum(serialize = "listed-again")]
+    #[strum(serialize = "server-removal-listed-again")]
     MemberAddedAgainByOtherRun,
 }
 

@@ -226,36 +226,35 @@ pub struct PriorClusterState {
 }
 
 /// Why the creation or update of a cluster stopped before it changed anything on any server.
-#[derive(Clone, Debug, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "change-")]
+#[derive(Clone, Debug, strum::IntoStaticStr)]
 pub enum ReconcileClusterError {
-    #[strum(serialize = "snapshot-unusable")]
+    #[strum(serialize = "change-snapshot-unusable")]
     SnapshotUnusable(String),
     /// The addresses of these servers lead to the machines of other servers, or are those of other servers.
-    #[strum(serialize = "servers-misplaced")]
+    #[strum(serialize = "change-servers-misplaced")]
     AddressesLeadToWrongMachines(BTreeMap<String, Vec<WrongMachineError>>),
     /// The cluster can't be bootstrapped. The map has the reasons for each server.
-    #[strum(serialize = "founding")]
+    #[strum(serialize = "change-founding")]
     BootstrapRefused(BTreeMap<String, Vec<bootstrap::BootstrapRefusal>>),
-    #[strum(serialize = "vacating")]
+    #[strum(serialize = "change-vacating")]
     ServerRemovalRefused(BTreeMap<String, removal::ServerRemovalRefusal>),
     /// The previous members of [`ClusterChange::k3s_servers_with_new_member_address`] could not be removed from the
     /// member list.
-    #[strum(serialize = "previous-member-listed")]
+    #[strum(serialize = "change-previous-member-listed")]
     ReplacedMachineMembersNotRemoved(OldMemberRemovalError),
     /// The change gives these servers the addresses of empty machines, while their old machines still run members that
     /// the quorum needs.
-    #[strum(serialize = "quorum-on-old-machines")]
+    #[strum(serialize = "change-quorum-on-old-machines")]
     WouldAbandonQuorumOnOldMachines(BTreeSet<String>),
     /// The members of these servers don't listen yet on the addresses that their peers are to dial.
-    #[strum(serialize = "listeners-first")]
+    #[strum(serialize = "change-listeners-first")]
     NotListeningOnNewAddress(BTreeSet<String>),
     /// The change would replace a working network path between two servers with one that does not work.
-    #[strum(serialize = "new-path-closed")]
+    #[strum(serialize = "change-new-path-closed")]
     NewPeerAddressUnreachable(PreflightReport),
     /// The preflight checks failed. The reasons are in [`ReconcileClusterOutcome::preflight_report`], or with the
     /// backend after [`Backend::run_backend_checks_before_writes`].
-    #[strum(serialize = "preflight-failed")]
+    #[strum(serialize = "change-preflight-failed")]
     PreflightFailed,
 }
 

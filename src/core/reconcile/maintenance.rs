@@ -19,20 +19,21 @@ use crate::membership::member::MemberRefusal;
 const LOCK_WAIT_GRACE_AFTER_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Why a maintenance action ended early. The steps that it completed are not undone.
-#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "action-")]
+#[derive(Debug, strum::IntoStaticStr)]
 pub enum MaintenanceError<E> {
     /// No member that is part of a quorum responds.
+    #[strum(serialize = "action-no-quorum")]
     NoQuorum,
     /// The deadline passed during the wait for the turn to change the cluster.
-    #[strum(serialize = "turn-timeout")]
+    #[strum(serialize = "action-turn-timeout")]
     TimedOutWaitingForTurn(TimedOutWaitingForTurn),
     /// The action's timeout expired before its next step.
+    #[strum(serialize = "action-timeout")]
     Timeout,
-    #[strum(serialize = "interrupted")]
+    #[strum(serialize = "action-interrupted")]
     Interrupted,
     /// A rule forbids the restart of this server's member.
-    #[strum(serialize = "refused")]
+    #[strum(serialize = "action-refused")]
     RestartRefused {
         server: String,
         refusal: MemberRefusal,
@@ -40,15 +41,15 @@ pub enum MaintenanceError<E> {
         unhealthy_servers: Vec<String>,
     },
     /// The member on this server can't be restarted until an apply has finished a change of the member list.
-    #[strum(serialize = "change-unfinished")]
+    #[strum(serialize = "action-change-unfinished")]
     MembershipChangePending(String),
     /// A safety rule forbids the defragmentation of the next member.
-    #[strum(serialize = "defragment-unsafe")]
+    #[strum(serialize = "action-defragment-unsafe")]
     DefragmentRefused(DefragmentRefusal),
     /// The disk of this server has fewer bytes free than a defragmentation needs.
-    #[strum(serialize = "defragment-no-room")]
+    #[strum(serialize = "action-defragment-no-room")]
     NotEnoughFreeSpace { server: String, free_bytes: u64, needed_bytes: u64 },
-    #[strum(serialize = "step-failed")]
+    #[strum(serialize = "action-step-failed")]
     StepFailed(E),
 }
 

@@ -66,22 +66,22 @@ pub struct ReconciledMember<B: Backend> {
     pub peer_connection_verification: Option<B::PeerConnectionVerification>,
 }
 
-#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "member-")]
+#[derive(Debug, strum::IntoStaticStr)]
 pub enum ReconcileMemberError<E> {
     /// A safety rule forbids the next step. The second value describes what is wrong with the member's data, if that is
     /// the reason.
+    #[strum(serialize = "member-refused")]
     Refused(MemberRefusal, Option<DataDamage>),
     /// The member on the named server did not come back from its restart in this run, so no other member is restarted.
-    #[strum(serialize = "restarts-halted")]
+    #[strum(serialize = "member-restarts-halted")]
     OtherMembersRestartFailed(String),
     /// The deadline passed while the member waited for its turn to change the cluster.
-    #[strum(serialize = "turn-timeout")]
+    #[strum(serialize = "member-turn-timeout")]
     TimedOutWaitingForTurn(TimedOutWaitingForTurn),
     /// Terraform asked the provider to stop. `member_is_running` is true if the member's process has been started.
-    #[strum(serialize = "interrupted")]
+    #[strum(serialize = "member-interrupted")]
     Interrupted { member_is_running: bool },
-    #[strum(serialize = "step-failed")]
+    #[strum(serialize = "member-step-failed")]
     StepFailed(E),
 }
 

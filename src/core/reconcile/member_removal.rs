@@ -101,19 +101,19 @@ pub struct RemovalRequest {
     pub planned_cluster_outcome: PlannedClusterOutcome,
 }
 
-#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "leaving-")]
+#[derive(Debug, strum::IntoStaticStr)]
 pub enum RemoveMemberError<E> {
+    #[strum(serialize = "leaving-refused")]
     Refused(LeavingRefusal),
     /// The deadline passed while the member waited for its turn to change the cluster.
-    #[strum(serialize = "turn-timeout")]
+    #[strum(serialize = "leaving-turn-timeout")]
     TimedOutWaitingForTurn(TimedOutWaitingForTurn),
-    #[strum(serialize = "interrupted")]
+    #[strum(serialize = "leaving-interrupted")]
     Interrupted,
     /// Another Terraform object owns the member, so the member is left unchanged.
-    #[strum(serialize = "superseded")]
+    #[strum(serialize = "leaving-superseded")]
     OwnedByNewerTerraformObject,
-    #[strum(serialize = "step-failed")]
+    #[strum(serialize = "leaving-step-failed")]
     StepFailed(E),
 }
 

@@ -80,20 +80,20 @@ impl StepError {
     }
 }
 
-#[derive(Debug, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "recovery-")]
+#[derive(Debug, strum::IntoStaticStr)]
 pub enum RecoveryError {
     /// Safety rules forbid the recovery, for the reasons given for each server. No data was moved.
+    #[strum(serialize = "recovery-refused")]
     Refused(BTreeMap<String, Vec<RecoveryRefusal>>),
     /// The members on these servers could not be stopped, and may still be running. The survivor's data was not
     /// touched.
-    #[strum(serialize = "not-fenced")]
+    #[strum(serialize = "recovery-not-fenced")]
     StoppingOldMembersFailed(BTreeMap<String, ServerFailure>),
     /// The snapshot of a rollback could not be restored. This attempt stopped no member.
-    #[strum(serialize = "snapshot-not-restored")]
+    #[strum(serialize = "recovery-snapshot-not-restored")]
     RestoreFailed(StepError),
     /// A step failed on the survivor, or on the first server of a rollback.
-    #[strum(serialize = "survivor-failed")]
+    #[strum(serialize = "recovery-survivor-failed")]
     SurvivorStepFailed(StepError),
 }
 

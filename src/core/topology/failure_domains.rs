@@ -27,13 +27,13 @@ pub struct FailureDomains {
 }
 
 /// A warning about a layout of servers that works, but tolerates fewer failures than it seems to.
-#[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "layout-")]
+#[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum FailureDomainWarning {
     /// An even number of voters tolerates no more failures than one fewer would.
+    #[strum(serialize = "layout-even-voters")]
     EvenVoters { voters: usize },
     /// The cluster has several networks, but loses its quorum if this one fails.
-    #[strum(serialize = "critical-network")]
+    #[strum(serialize = "layout-critical-network")]
     NetworkLossBreaksQuorum {
         network: NetworkName,
         /// How many voters are in the critical network.
@@ -41,7 +41,7 @@ pub enum FailureDomainWarning {
         voters: usize,
     },
     /// Members of different networks reach each other through so few relays that losing those loses the quorum.
-    #[strum(serialize = "few-relays")]
+    #[strum(serialize = "layout-few-relays")]
     TooFewSshRelays {
         /// How many servers accept SSH links.
         relays: usize,

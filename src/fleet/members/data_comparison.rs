@@ -9,7 +9,7 @@ use super::database_preload;
 use super::etcd_client::EtcdClient;
 use super::survey::{QUERY_TIMEOUT, Survey};
 use super::voter_majority::is_voter_with_leader;
-use super::warnings::MemberWarning;
+use super::warnings;
 use crate::config::distribution_wording::Distribution;
 use crate::core::membership::data::consistency::{
     AppliedIndexAndRevision, ClusterUnderDataComparison, DataDivergence, KeyValueHash, TRUSTED_MEMBER_VARIABLE,
@@ -175,8 +175,8 @@ async fn compare_hashes(
 
     let gaps = uncompared_voters(&comparison.hashes);
     if !gaps.is_empty() {
-        let warning = MemberWarning::DataNotCompared { cluster_name: &cluster.name, gaps, distribution };
-        etcd_client.connections.warn_after_change(warning.into());
+        let warning = warnings::data_not_compared(&cluster.name, gaps, distribution);
+        etcd_client.connections.warn_after_change(warning);
     }
     divergence
 }

@@ -14,12 +14,12 @@ use super::member_states::{MemberStates, format_as_lines, observe_member_states}
 use super::observe_service;
 use super::raft_log::wrong_members;
 use super::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
-use super::warnings::MemberWarning;
+use super::warnings;
 use super::write_probe::{BackgroundWriteProbe, WRITE_PROBE_TASK, WriteProbeError, probe_write};
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings as shared_warnings;
 use crate::core::membership::data::consistency::revisions_suggest_data_divergence;
 use crate::core::membership::data::damage::DataDamage;
 use crate::core::membership::health::WriteStall;
@@ -84,19 +84,15 @@ impl ClusterHealthChecks<'_> {
             Distribution::Etcd => Box::pin(wrong_members::advice_without_quorum(self.etcd_client)).await,
             Distribution::K3s => None,
         };
-        Some(
-            SharedWarning::NoQuorum {
-                distribution,
-                cluster_name,
-                voters,
-                healthy_voters,
-                unreachable_voters: member_states.unreachable_voter_count(),
-                down_members_text,
-                advice: repair_of_voters
-                    .unwrap_or_else(|| member_states.advice_to_regain_quorum(distribution, cluster_name, None)),
-            }
-            .into(),
-        )
+        Some(shared_warnings::no_quorum(
+            distribution,
+            cluster_name,
+            voters,
+            healthy_voters,
+            member_states.unreachable_voter_count(),
+            down_members_text,
+            repair_of_voters.unwrap_or_else(|| member_states.advice_to_regain_quorum(distribution, cluster_name, None)),
+        ))
     }
 
     /// For a member to which no peer has a connection, a warning if the peers can't reach its peer port.
@@ -105,7 +101,7 @@ impl ClusterHealthChecks<'_> {
         let closed_ports =
             closed_peer_ports::find_closed_ports(self.etcd_client, |from, to| to == server && listed.contains(from))
                 .await;
-        (!closed_ports.is_empty()).then(|| MemberWarning::PeerPortClosed { server, closed_ports }.into())
+        (!closed_ports.is_empty()).then(|| warnings::peer_port_closed(server, closed_ports))
     }
 
     /// A paragraph of advice for each server that the others reach by a DNS name.
@@ -130,8 +126,8 @@ impl ClusterHealthChecks<'_> {
                 && member_states.down_members.iter().any(|member| member.server == server)
             {
                 return match self.find_rescue(server).await {
-                    Some(rescue) => Diagnostic::from(MemberWarning::RouteBroken(rescue)).into(),
-                    None => Diagnostic::from(SharedWarning::MemberHasNoLeader { server }).into(),
+                    Some(rescue) => warnings::route_broken(rescue).into(),
+                    None => shared_warnings::member_cut_off(server).into(),
                 };
             }
             return self.no_quorum_warning(&member_states).await.into_iter().collect();
@@ -229,7 +225,7 @@ impl ClusterHealthChecks<'_> {
             voters,
             healthy_followers,
         };
-        Some(MemberWarning::WritesStalled { cluster_name: self.configured_cluster_name, stall }.into())
+        Some(warnings::writes_stalled(self.configured_cluster_name, stall))
     }
 
     /// A warning if this member and one that was refreshed earlier have different revisions for the same log. Given
@@ -252,9 +248,8 @@ impl ClusterHealthChecks<'_> {
         .await?;
         let cluster_name = self.configured_cluster_name;
 
-        self.is_first_report_in_run("different data").then(|| {
-            MemberWarning::MemberDataDiffers { cluster_name, divergence_description: divergence.to_string() }.into()
-        })
+        self.is_first_report_in_run("different data")
+            .then(|| warnings::members_differ(cluster_name, divergence.to_string()))
     }
 
     /// A warning if the member list has voters or learners that belong to none of the cluster's `servers`. Given once
@@ -276,7 +271,7 @@ impl ClusterHealthChecks<'_> {
             let member_id = voter.id;
             return self
                 .is_first_report_in_run("unstarted voter")
-                .then(|| MemberWarning::VoterNeverStarted { cluster_name, member_id }.into());
+                .then(|| warnings::member_unstarted_voter(cluster_name, member_id));
         }
         let is_unknown_member = |member: &&Member| {
             let host = member.peer_urls.first().and_then(|url| urls::dns_name(url));
@@ -301,18 +296,12 @@ impl ClusterHealthChecks<'_> {
             && self.distribution == Distribution::Etcd
             && let Some(learner) = members.iter().find(is_unknown_member)
         {
-            return self.is_first_report_in_run("unknown learner").then(|| {
-                MemberWarning::LearnerNotInConfiguration { cluster_name: self.configured_cluster_name, learner }.into()
-            });
+            return self
+                .is_first_report_in_run("unknown learner")
+                .then(|| warnings::unknown_learner(self.configured_cluster_name, learner));
         }
-        (!voters.is_empty() && self.is_first_report_in_run("unknown voters")).then(|| {
-            MemberWarning::VotersNotInConfiguration {
-                cluster_name: self.configured_cluster_name,
-                voters,
-                distribution: self.distribution,
-            }
-            .into()
-        })
+        (!voters.is_empty() && self.is_first_report_in_run("unknown voters"))
+            .then(|| warnings::unknown_voters(self.configured_cluster_name, voters, self.distribution))
     }
 
     /// A warning if this member and another one each have a quorum of their own, as after `--force-new-cluster`. Given
@@ -340,10 +329,12 @@ impl ClusterHealthChecks<'_> {
         }
         let distribution = self.distribution;
         let cluster_name = self.configured_cluster_name;
-        Some(
-            SharedWarning::SplitBrain { distribution, cluster_name, first_partition_members, second_partition_members }
-                .into(),
-        )
+        Some(shared_warnings::cluster_split(
+            distribution,
+            cluster_name,
+            first_partition_members,
+            second_partition_members,
+        ))
     }
 
     /// A warning that lists the raised alarms, if there are any. Given once for each cluster and run.
@@ -357,10 +348,7 @@ impl ClusterHealthChecks<'_> {
         let raised = alarms.iter().map(|(id, alarm)| (*id, alarm.to_string())).collect();
         let distribution = self.distribution;
         let cluster_name = self.configured_cluster_name;
-        Some(
-            SharedWarning::AlarmRaised { distribution, cluster_name, member_ids_and_alarms: raised, member_names }
-                .into(),
-        )
+        Some(shared_warnings::alarm(distribution, cluster_name, raised, member_names))
     }
 
     /// A warning if certificates of the member on this server have expired. Given once for each cluster and run.
@@ -374,7 +362,7 @@ impl ClusterHealthChecks<'_> {
         }
         let distribution = self.distribution;
         let cluster_name = self.configured_cluster_name;
-        Some(SharedWarning::CertificatesExpired { distribution, cluster_name, server, expiry_by_purpose }.into())
+        Some(shared_warnings::certificates_expired(distribution, cluster_name, server, expiry_by_purpose))
     }
 
     /// The warning for a server whose process keeps exiting, with its last log lines, and advice if they show damaged
@@ -387,7 +375,7 @@ impl ClusterHealthChecks<'_> {
         };
         let distribution = self.distribution;
         let log = start_log.excerpt;
-        SharedWarning::CrashLoop { distribution, server, log, advice }.into()
+        shared_warnings::member_crash_loop(distribution, server, log, advice)
     }
 
     /// Advice on how to repair the data of the member on this server, and on whether that is safe at present.

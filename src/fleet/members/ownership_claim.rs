@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::config::model::private_state::PrivateState;
 use crate::config::model::random::random_object_id;
 use crate::config::model::server::ServerModel;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::core::membership::terraform::object_id::{TerraformObjectId, is_superseded_by_newer_object};
 use crate::etcd::api::{ApiError, MemberApi};
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
@@ -218,13 +218,11 @@ impl MemberOwner {
     pub fn left_running_warning(self, what: &str, server: &str) -> Option<Diagnostic> {
         match self {
             Self::ThisTerraformObject | Self::NewerObjectInThisRun => None,
-            Self::OtherTerraformObject => {
-                Some(SharedWarning::DeleteSkippedMemberOfOtherOwner { member_noun: what, server }.into())
-            }
+            Self::OtherTerraformObject => Some(warnings::owned_by_another_resource(what, server)),
             Self::OtherCluster => {
                 let what = &format!("The {what} {server}");
                 let servers = &[server.to_owned()];
-                Some(SharedWarning::DeleteSkippedOtherClustersServers { resource_description: what, servers }.into())
+                Some(warnings::not_deleted_from_other_cluster(what, servers))
             }
         }
     }

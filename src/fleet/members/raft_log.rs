@@ -23,7 +23,6 @@ use crate::etcd::raft_snapshot;
 use crate::fleet::servers::parallel::root_only_one_line_file;
 use crate::host::Script;
 use snapshots::{Extent, read_snapshots};
-use warnings::SettlingWarning;
 
 /// How long one of many simultaneous entries may take.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -56,7 +55,7 @@ impl<'a> MemberRaftLog<'a> {
                 wrong_members::warning(&self.0, verdicts.into_keys().collect()).await
             }
             SettlingFinding::CountTooHigh { server, count } => warnings::count_too_high(&self.0, &server, count),
-            SettlingFinding::Unfinished(servers) => Some(SettlingWarning::Unfinished { cluster, servers }.into()),
+            SettlingFinding::Unfinished(servers) => Some(warnings::member_not_settled(cluster, servers)),
         };
         if let Some(warning) = warning {
             self.0.connections.warn_after_change(warning);

@@ -9,9 +9,8 @@ use super::leader_transfer::transfer_leadership;
 use super::member_list_changes::{self, UnconfirmedMemberListChange};
 use super::survey::Survey;
 use crate::config::distribution_wording::Distribution;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::member::MEMBER;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::core::membership::data::unmounted_disk;
 use crate::core::membership::leaving::LeaveDecision;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
@@ -128,7 +127,7 @@ pub fn still_running_warning(
     cluster: &str,
 ) -> Option<Diagnostic> {
     let is_first = session.once_per_run.mark_reported_if_first_in_run("members still run");
-    is_first.then(|| SharedWarning::DeleteLeftLastMembersRunning { member_noun, server, cluster }.into())
+    is_first.then(|| warnings::members_still_run(member_noun, server, cluster))
 }
 
 /// The error diagnostic for a failed delete of the member on `server`.
@@ -155,7 +154,7 @@ pub async fn with_delete_timeout(
              server that is off does not block its removal. If the server is only slow, raise timeouts.delete.",
             humantime::format_duration(time_limit)
         );
-        Diagnostics::from(delete_error(distribution, server, detail)).with_default_code(RefusalCode::DeleteTimedOut.into())
+        Diagnostics::from(delete_error(distribution, server, detail)).with_default_code("delete-timed-out")
     })
 }
 
@@ -168,8 +167,11 @@ fn failed_disk_message(error: &dyn std::fmt::Display) -> String {
 
 /// The error of a cluster's delete for a server whose disk has failed.
 pub fn failed_disk_error(server: &str, error: &str) -> Diagnostic {
-    Diagnostic::error(format!("Server {server} could not be cleaned up"), failed_disk_message(&error))
-        .with_default_code(Some(RefusalCode::ServerDiskFailed.into()))
+    Diagnostic::refusal(
+        "server-disk-failed",
+        format!("Server {server} could not be cleaned up"),
+        failed_disk_message(&error),
+    )
 }
 
 /// The diagnostic code for the message of [`error_message`].
@@ -177,12 +179,10 @@ pub fn error_code(error: &RemoveMemberError<RemovalStepError>) -> &'static str {
     match error {
         RemoveMemberError::StepFailed(
             RemovalStepError::MountBlocksDeletion(_) | RemovalStepError::MountPointInsideData(_),
-        ) => RefusalCode::MountBlocksDeletingDirs.into(),
-        RemoveMemberError::StepFailed(RemovalStepError::DataDiskUnmounted(_)) => {
-            RefusalCode::ServerDiskNotMounted.into()
-        }
+        ) => "server-has-mounts",
+        RemoveMemberError::StepFailed(RemovalStepError::DataDiskUnmounted(_)) => "server-disk-not-mounted",
         RemoveMemberError::StepFailed(RemovalStepError::ScriptFailed(error)) if error.is_disk_failure() => {
-            RefusalCode::ServerDiskFailed.into()
+            "server-disk-failed"
         }
         other => other.code(),
     }

@@ -25,7 +25,6 @@ use crate::fleet::servers::revoked_in_process::{Revocation, RevocationBatch, Rev
 use crate::host::{FileToWrite, Host, RunError, Script, ScriptOutput, ShellFragment};
 use crate::plugin::diagnostics::{Diagnostic, Severity};
 use files::{ObservedRevocations, REVOCATION_FUNCTIONS};
-use warnings::RevocationWarning;
 
 const OBSERVE_SCRIPT: ShellFragment =
     ShellFragment::commands(include_str!("revocation/observe.sh"), &[REVOCATION_FUNCTIONS, BINARY_VERSION_FUNCTIONS]);
@@ -233,18 +232,16 @@ impl Revocation {
                 RevocationOnServer::NotWritten(error) => Some(format!("- {server}: {error}")),
                 _ => None,
             });
-            return Some(
-                RevocationWarning::NotRevoked { owner, reasons: errors.collect(), lines_for_tls, severity }.into(),
-            );
+            return Some(warnings::not_revoked(owner, errors.collect(), lines_for_tls, severity));
         }
         if !reasons.is_empty() {
             let missed_server =
                 self.by_server.values().any(|effect| matches!(effect, RevocationOnServer::NotWritten(_)));
             let lines_for_tls = hcl_to_revoke(&self.serials.serials()).filter(|_| missed_server);
-            return Some(RevocationWarning::RevocationPending { owner, reasons, lines_for_tls }.into());
+            return Some(warnings::revocation_pending(owner, reasons, lines_for_tls));
         }
         let serials = &self.serials.serials() & &self.unrevoked;
-        (!serials.is_empty()).then(|| RevocationWarning::CertificateStaysUnrevoked { owner, serials }.into())
+        (!serials.is_empty()).then(|| warnings::certificate_stays_unrevoked(owner, serials))
     }
 }
 

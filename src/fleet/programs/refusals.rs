@@ -7,13 +7,6 @@ use super::file_kind::{ArchiveFormat, FileKind};
 use super::trial::{FileWithoutVersion, Trial, UnusableProgram};
 use crate::plugin::diagnostics::Diagnostic;
 
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
-pub(crate) enum ProgramRefusalCode {
-    UploadIsArchive,
-    ProgramUnusable,
-}
-
 pub(super) fn archive_upload_error(program: Program, server: &str, path: &str, format: ArchiveFormat) -> Diagnostic {
     let detail = format!(
         "{path} is {}, which server {server} can't run as {}. {}.",
@@ -21,8 +14,7 @@ pub(super) fn archive_upload_error(program: Program, server: &str, path: &str, f
         program.name(),
         unpack_advice(program, path, format)
     );
-    Diagnostic::error(format!("`{}.upload` is an archive", program.source_attribute()), detail)
-        .with_default_code(Some(ProgramRefusalCode::UploadIsArchive.into()))
+    Diagnostic::refusal("upload-is-archive", format!("`{}.upload` is an archive", program.source_attribute()), detail)
 }
 
 fn unpack_advice(program: Program, path: &str, format: ArchiveFormat) -> String {

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::Program;
 use super::file_kind::{FileKind, HEAD_BYTES};
 use super::refusals::archive_upload_error;
-use super::warnings::ProgramWarning;
+use super::warnings;
 use crate::host::platform::local_path;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -23,14 +23,14 @@ pub(crate) fn check_planned_upload(program: Program, server: &str, upload: &str)
     match kind_of_local_file(&file) {
         Ok(FileKind::Archive(format)) => Some(archive_upload_error(program, server, path, format)),
         Ok(_) => tool_warning,
-        Err(error) => Some(ProgramWarning::UploadMissing { program, server, path, error }.into()),
+        Err(error) => Some(warnings::upload_missing(program, server, path, error)),
     }
 }
 
 fn check_tool(server: &str, file: &Path) -> Option<Diagnostic> {
     let kind = kind_of_local_file(file).ok()?;
     let may_run = matches!(kind, FileKind::Script | FileKind::LinuxProgram(_) | FileKind::Unknown);
-    (!may_run).then(|| ProgramWarning::UploadToolUnusable { server, path: &file.display().to_string(), kind }.into())
+    (!may_run).then(|| warnings::upload_tool_unusable(server, &file.display().to_string(), kind))
 }
 
 fn kind_of_local_file(path: &Path) -> io::Result<FileKind> {

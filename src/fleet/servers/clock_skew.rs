@@ -4,18 +4,11 @@ use std::fmt;
 
 use super::connections::Connections;
 use crate::config::model::ca_keys::PROVIDER_CLIENT_CERT_LIFETIME;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::core::membership::preflight::describe_clock_difference;
 use crate::etcd::certificates::CLOCK_SKEW_ALLOWANCE;
 use crate::host::{ClockOffset, Host};
 use crate::plugin::diagnostics::Diagnostic;
-
-/// The code of the refusal for a server's wrong clock. The plan's warning has the same code.
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
-pub enum ClockRefusalCode {
-    ServerClockFarOff,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SevereClockSkew {
@@ -66,7 +59,7 @@ pub async fn clock_skew_warning(
     let is_first =
         connections.cluster_session(token).once_per_run.mark_reported_if_first_in_run(&format!("clock of {server}"));
     let clock_description = clock_skew.to_string();
-    is_first.then(|| SharedWarning::ServerClockFarOff { server, clock_description }.into())
+    is_first.then(|| warnings::server_clock_far_off(server, clock_description))
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! The messages about file systems that are mounted below a directory to delete, which [`crate::host::MOUNT_FUNCTIONS`]
 //! reports as `mounted`, and the one about a missing disk.
 
-use crate::config::refusals::RefusalCode;
 use crate::core::membership::data::unmounted_disk;
 use crate::host::ScriptOutput;
 use crate::host::shell_quoting::quote;
@@ -39,14 +38,13 @@ pub fn blocking_mounts_message(server: &str, mount_points: &[String], what_chang
 
 /// Adds the code for blocking mounts to an error that has the text of [`blocking_mounts_message`].
 pub fn with_blocking_mounts_error_code(error: Diagnostic) -> Diagnostic {
-    error.with_default_code(Some(RefusalCode::MountBlocksDeletingDirs.into()))
+    error.with_default_code(Some("server-has-mounts"))
 }
 
 /// The error for a server that is not cleaned up because nothing is mounted at `point`.
 pub fn unmounted_disk_error(server: &str, point: &str) -> Diagnostic {
     let detail = format!("This step changed nothing on this server: {}.", unmounted_disk::unmounted_disk_advice(point));
-    Diagnostic::error(format!("Server {server} could not be cleaned up"), detail)
-        .with_default_code(Some(RefusalCode::ServerDiskNotMounted.into()))
+    Diagnostic::refusal("server-disk-not-mounted", format!("Server {server} could not be cleaned up"), detail)
 }
 
 #[cfg(test)]

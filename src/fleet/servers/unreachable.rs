@@ -10,10 +10,10 @@ use super::connection_record::SshAccessDenial;
 use super::connections::{ConnectionError, Connections};
 use super::parallel::ServerStepError;
 use crate::config::model::server::ServerModel;
-use crate::config::refusals::SharedRefusal;
+use crate::config::refusals;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::host::{ConnectError, RunError};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -50,7 +50,7 @@ impl<'a> UnobservedServer<'a> {
         let server = self.name;
         let consequence = self.missing_information_sentence;
         let error = error.to_string();
-        Diagnostic::from(SharedWarning::ServerStateUnreadable { server, consequence, error }).into()
+        warnings::server_not_observed(server, consequence, error).into()
     }
 
     /// The diagnostics for a failed connection. Each block tries the same server, so only the first reports it: a
@@ -69,7 +69,7 @@ impl<'a> UnobservedServer<'a> {
             .into();
         }
         if let ConnectionError::ProviderNotConfigured = error {
-            return Diagnostic::from(SharedWarning::ProviderConfigUnknownInPlan).into();
+            return warnings::provider_not_configured().into();
         }
         let server = self.name;
         let consequence = self.missing_information_sentence;
@@ -77,7 +77,7 @@ impl<'a> UnobservedServer<'a> {
             true => error.to_string(),
             false => summarize_changed_host_key(error).unwrap_or_else(|| error.to_string()),
         };
-        Diagnostic::from(SharedWarning::ServerUnreachable { server, consequence, error }).into()
+        warnings::server_unreached(server, consequence, error).into()
     }
 }
 
@@ -126,12 +126,8 @@ pub fn access_denied_errors(
             return None;
         }
         connections.is_first_report_of_access_denial(&model).then(|| match denied {
-            SshAccessDenial::LoginOrSudoFailed(error) => {
-                Diagnostic::from(SharedRefusal::NoSshAccessToServer { server: name, error: &error })
-            }
-            SshAccessDenial::TcpForwardingDisabled => {
-                Diagnostic::from(SharedRefusal::SshForwardingDisabled { server: name })
-            }
+            SshAccessDenial::LoginOrSudoFailed(error) => refusals::server_access_denied(name, &error),
+            SshAccessDenial::TcpForwardingDisabled => refusals::no_tunnels(name),
         })
     });
     errors.collect()
@@ -148,7 +144,7 @@ pub fn refuse_if_all_unreachable(
     let all_failed =
         !servers.is_empty() && servers.keys().all(|name| connect_errors_by_server.contains_key(name.as_str()));
     (all_failed && connections.deferral_if_not_configured().is_none() && !connections.allows_unreachable())
-        .then(|| SharedRefusal::ClusterUnreachable { cluster, connect_errors_by_server }.into())
+        .then(|| refusals::cluster_unreached(cluster, connect_errors_by_server))
 }
 
 pub fn servers_attribute_by_name(block: &Value) -> BTreeMap<String, &Value> {

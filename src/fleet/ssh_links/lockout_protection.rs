@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use crate::config::field::Field;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::server::{ServerModel, has_another_instance_id};
-use crate::config::refusals::SharedRefusal;
+use crate::config::refusals;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
-use crate::config::warnings::SharedWarning;
+use crate::config::warnings;
 use crate::core::topology::ssh_links::{RelayPermissions, SshLinkTraffic, ssh_links_by_server};
 use crate::core::topology::{ServerName, Topology};
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::{Value, from_value};
 
 /// Links that stay open for leaving servers: for each relay, the servers whose links it accepts, with their
@@ -139,17 +139,9 @@ pub(crate) fn check_relays_used_as_bastion_stay(
             ),
         };
         if is_cut(relay_server) {
-            diagnostics.push(Diagnostic::from(SharedRefusal::WouldChangeRelayOfTerraformsSshLink {
-                outbound_only_server,
-                relay_server,
-                advice,
-            }));
+            diagnostics.push(refusals::bastion_relay_changed(outbound_only_server, relay_server, advice));
         } else if is_in_doubt(relay_server) {
-            diagnostics.push(Diagnostic::from(SharedWarning::MayChangeRelayOfTerraformsSshLink {
-                outbound_only_server,
-                relay_server,
-                advice,
-            }));
+            diagnostics.push(warnings::bastion_relay_may_change(outbound_only_server, relay_server, advice));
         }
     }
     diagnostics

@@ -10,7 +10,7 @@ use super::catalog::ResourceEntry;
 use super::{Service, encode_deferral, schema_mismatch_error};
 use crate::block::{ImportRequest, Provider, ReadRequest, Resource as _};
 use crate::codec::{decode_optional, decode_stored_state_leniently, encode};
-use crate::diagnostics::{Diagnostic, Diagnostics, ProtocolCode};
+use crate::diagnostics::{Diagnostic, Diagnostics};
 use crate::path::Path;
 use crate::plan;
 use crate::proto::tfplugin6 as pb;
@@ -43,7 +43,7 @@ impl ResourceEntry {
     /// Returns the error for a remembered attribute whose value is in neither the state nor private state. It was lost
     /// outside the provider.
     fn lost_write_only_value_error(&self, attribute: &str) -> Diagnostic {
-        Diagnostic::error(
+        Diagnostic::refusal("private-state-missing", 
             format!("{}: the state lacks {attribute}", self.name),
             format!(
                 "Terraform stores {attribute} in the private part of the state, and that part is empty. This step changed nothing. Run `terraform apply` \
@@ -51,7 +51,6 @@ impl ResourceEntry {
             ),
         )
         .at(Path::from_attribute(attribute))
-        .with_default_code(Some(ProtocolCode::PrivateStateLacksWriteOnlyValue.into()))
     }
 
     /// Builds the response to a refresh that can't run because a remembered value is missing. It has a warning, and a
@@ -63,9 +62,7 @@ impl ResourceEntry {
         attribute: &str,
     ) -> Result<read_resource::Response, Diagnostics> {
         remembered_write_only::update_revision_attributes(&self.schema, &mut state, &[]);
-        let warning = self
-            .lost_write_only_value_error(attribute)
-            .into_warning(ProtocolCode::PrivateStateLacksWriteOnlyValue.into());
+        let warning = self.lost_write_only_value_error(attribute).into_warning("private-state-missing");
         Ok(read_resource::Response {
             new_state: Some(self.encode("state", &state)?),
             private: request.private,

@@ -20,8 +20,7 @@ use crate::etcd::version::VersionRefusal;
 use crate::fleet::members::cluster_turn::ClusterTurnError;
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::member_states::{DownMember, format_as_lines, unhealthy_members_paragraph};
-use crate::fleet::programs::refusals::ProgramRefusalCode;
-use crate::fleet::servers::clock_skew::{ClockRefusalCode, SevereClockSkew};
+use crate::fleet::servers::clock_skew::SevereClockSkew;
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
 
@@ -295,37 +294,26 @@ fn silent_member_remedy(server: &str, servers_with_other_token: &[String]) -> St
     )
 }
 
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "member-")]
-pub(crate) enum MemberApplyErrorCode {
-    TransferUnfinished,
-    SilentBesideQuorum,
-    AdoptionUndone,
-    ChangedSincePlan,
-    UpgradeLacksSnapshot,
-    DiskAtOtherPlace,
-}
-
 impl MemberApplyError {
     /// Returns the diagnostic code of this error.
     pub(crate) fn code(&self) -> &'static str {
         let error = match self {
             Self::Refused { refusal, .. } => return refusal.into(),
-            Self::DiskAtOtherPlace { .. } => return MemberApplyErrorCode::DiskAtOtherPlace.into(),
+            Self::DiskAtOtherPlace { .. } => return "member-disk-at-other-place",
             Self::RefusalAlreadyReported { refusal_code, .. }
             | Self::AdoptionRefused { option_refusal_code: Some(refusal_code), .. } => return refusal_code,
             Self::VersionChangeRefused { refusal, .. } => return refusal.as_ref().into(),
-            Self::AdoptionReverted { .. } => return MemberApplyErrorCode::AdoptionUndone.into(),
-            Self::DatabaseTransferUnfinished { .. } => return MemberApplyErrorCode::TransferUnfinished.into(),
-            Self::SilentBesideQuorum { .. } => return MemberApplyErrorCode::SilentBesideQuorum.into(),
-            Self::UnplannedRestartNeeded(..) => return MemberApplyErrorCode::ChangedSincePlan.into(),
-            Self::NoSnapshotBeforeUpgrade { .. } => return MemberApplyErrorCode::UpgradeLacksSnapshot.into(),
+            Self::AdoptionReverted { .. } => return "member-adoption-undone",
+            Self::DatabaseTransferUnfinished { .. } => return "member-transfer-unfinished",
+            Self::SilentBesideQuorum { .. } => return "member-silent-beside-quorum",
+            Self::UnplannedRestartNeeded(..) => return "member-changed-since-plan",
+            Self::NoSnapshotBeforeUpgrade { .. } => return "member-upgrade-lacks-snapshot",
             Self::JoinRefused { refusal, .. } | Self::TransferFillsDisk { refusal, .. } => return refusal.into(),
             Self::VersionOlderThanSnapshot { .. } => return "version-older-than-snapshot",
             Self::BinaryInstallOrCheckFailed(BinaryError::FailedTrial(_)) => {
-                return ProgramRefusalCode::ProgramUnusable.into();
+                return "program-unusable";
             }
-            Self::ServerClockFarOff(_) => return ClockRefusalCode::ServerClockFarOff.into(),
+            Self::ServerClockFarOff(_) => return "server-clock-far-off",
             Self::DataCopiedBetweenServers { .. } => {
                 ReconcileMemberError::Refused(MemberRefusal::DataCopiedBetweenServers, None)
             }

@@ -19,7 +19,7 @@ use crate::core::membership::member::StartMode;
 use crate::core::reconcile::pauses::PauseWatch;
 use crate::fleet::members::revocation::RevocationTarget;
 use crate::fleet::members::survey::Survey;
-use crate::fleet::servers::warnings::ServerFaultWarning;
+use crate::fleet::servers::warnings;
 use crate::host::file_system::access;
 use crate::host::hosts_file::restore_watcher;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, RunError, Script};
@@ -207,8 +207,8 @@ impl MemberApplyContext<'_> {
         let output = host.run_checked(&script).await?;
         self.forget_own_connections();
         if let Some(directory) = output.value("snapshots-left") {
-            let warning = ServerFaultWarning::SnapshotsLeft { server: &member.server, directory };
-            self.connections.warn_after_change(warning.into());
+            let warning = warnings::snapshots_left(&member.server, directory);
+            self.connections.warn_after_change(warning);
         }
         self.check_config_was_accepted(&output)?;
         let mut installed = observation::parse_observation(&output);

@@ -28,7 +28,7 @@ use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::mounts;
 use crate::fleet::servers::parallel::{file_name_timestamp, root_only_one_line_file};
 use crate::fleet::servers::revoked_in_process::Revocation;
-use crate::fleet::servers::warnings::{ServerFaultWarning, earlier_data_warning};
+use crate::fleet::servers::warnings;
 use crate::fleet::shell_fragments::CLUSTER_TOKEN_FILE_FUNCTIONS;
 use crate::fleet::shell_fragments::REPORT_REMOVED_DATA_FUNCTIONS;
 use crate::host::file_system::missing_mount;
@@ -185,13 +185,11 @@ impl DistributionRemovalSteps for MemberRemoval<'_> {
                 script = script.include(REPORT_REMOVED_DATA_FUNCTIONS).line("tell_removed_data \"$cluster\"");
             }
             let output = host.run_checked(&script).await?;
-            if let Some(warning) = earlier_data_warning(&self.member.server, output.values("aside")) {
+            if let Some(warning) = warnings::earlier_data_warning(&self.member.server, output.values("aside")) {
                 self.connections.warn_after_change(warning);
             }
             if let Some(directory) = output.value("snapshots-left") {
-                self.connections.warn_after_change(
-                    ServerFaultWarning::SnapshotsLeft { server: &self.member.server, directory }.into(),
-                );
+                self.connections.warn_after_change(warnings::snapshots_left(&self.member.server, directory));
             }
             let outcome = RemovalOutcome::from_output(&output);
             if matches!(outcome, RemovalOutcome::Removed) && output.value("was-installed").is_some() {

@@ -11,9 +11,8 @@ use crate::core::reconcile::member::ReconcileMemberError;
 use crate::fleet::members::cluster_turn::ClusterTurnError;
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::member_states::{DownMember, unhealthy_members_paragraph};
-use crate::fleet::programs::refusals::ProgramRefusalCode;
 use crate::fleet::programs::trial::UnusableProgram;
-use crate::fleet::servers::clock_skew::{ClockRefusalCode, SevereClockSkew};
+use crate::fleet::servers::clock_skew::SevereClockSkew;
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::RunError;
 
@@ -156,8 +155,8 @@ impl K3sApplyError {
             Self::WrongToken(mismatch) => return mismatch.into(),
             Self::ServerNotChanged { reconcile_error_code: Some(refusal_code), .. }
             | Self::ClusterWideOptionsDiffer { refusal_code, .. } => return refusal_code,
-            Self::BinaryFailedTrial(_) => return ProgramRefusalCode::ProgramUnusable.into(),
-            Self::ServerClockFarOff(_) => return ClockRefusalCode::ServerClockFarOff.into(),
+            Self::BinaryFailedTrial(_) => return "program-unusable",
+            Self::ServerClockFarOff(_) => return "server-clock-far-off",
             Self::DataCopiedBetweenServers { .. } => {
                 ReconcileMemberError::Refused(MemberRefusal::DataCopiedBetweenServers, None)
             }

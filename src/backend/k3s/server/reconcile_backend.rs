@@ -41,7 +41,7 @@ use crate::fleet::members::raft_log::MemberRaftLog;
 use crate::fleet::members::removal_outcome::try_to_transfer_leadership;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey, survey_cluster_for_member};
 use crate::fleet::members::{closed_peer_ports, cuts, data_comparison, database_preload};
-use crate::fleet::programs::warnings::ProgramWarning;
+use crate::fleet::programs::warnings;
 use crate::host::{Host, Script, Secret};
 
 /// The pause after a survey in which the server's member did not respond. Each survey connects to all members.
@@ -91,8 +91,8 @@ impl<'b> K3sServerBackend<'_, 'b> {
             let binary =
                 Box::pin(install_binary(self.host, server, applied_checksum, self.context.time_remaining())).await?;
             if let Some(file) = &binary.new_without_version {
-                let warning = ProgramWarning::VersionNotReported { server: &server.server, path: &binary.path, file };
-                connections.warn_after_change(warning.into());
+                let warning = warnings::k3s_version_not_reported(&server.server, &binary.path, file);
+                connections.warn_after_change(warning);
             }
             Ok(binary)
         };

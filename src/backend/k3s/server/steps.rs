@@ -9,7 +9,7 @@ use super::declared_files;
 use super::errors::K3sApplyError;
 use super::install::{self, ObservedK3sInstallation, StartPermit, TokensToWrite};
 use crate::backend::k3s::{MOVE_ASIDE_FUNCTIONS, cluster_config_dir, etcd_client, warn_of_undeleted_data};
-use crate::config::k3s::warnings::K3sWarning;
+use crate::config::k3s::warnings;
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::data::inner_mount::mount_inside_data_advice;
 use crate::core::membership::member::start::ObservedStart;
@@ -151,8 +151,7 @@ impl<'a> K3sServerApplyContext<'a> {
                 let options: Vec<String> =
                     host.run_checked(&write_marker).await?.values("unknown").map(to_single_line).collect();
                 if !options.is_empty() {
-                    self.connections
-                        .warn_after_change(K3sWarning::UnknownOptions { server: &self.server.server, options }.into());
+                    self.connections.warn_after_change(warnings::k3s_unknown_options(&self.server.server, options));
                 }
                 return Ok(());
             }

@@ -8,7 +8,6 @@ use tokio::time::timeout;
 
 use crate::backend::etcd::member::service::reboot::{observe_before_reboot, reboot};
 use crate::blocks::action::invocation::ActionInvocation;
-use crate::config::refusals::RefusalCode;
 use crate::core::membership::maintenance::reboot::{
     MachineRebootInfo, RebootRefusal, check_is_not_only_ssh_relay, check_machine_may_reboot,
 };
@@ -120,6 +119,6 @@ impl MachineRebooter<'_> {
         );
         self.invocation
             .error_at_cluster_attribute("was not rebooted completely", detail)
-            .with_default_code(Some(RefusalCode::ActionRebootFailed.into()))
+            .with_default_code(Some("action-reboot-failed"))
     }
 }

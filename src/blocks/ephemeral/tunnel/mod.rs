@@ -25,7 +25,6 @@ use crate::plugin::schema::Schema;
 use crate::plugin::value::{Value, from_value};
 use forward::Forwarder;
 use listener::Listener;
-use warnings::Warning;
 
 /// How long the tunnel waits for a healthy member, if `timeout` is not set.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -89,13 +88,13 @@ impl EphemeralTunnel {
         if let Err(error) = health {
             // This is only a warning: a plan opens the tunnel too, and that may be the plan that brings the members
             // back.
-            diagnostics.push(Warning::NoHealthyMember { reason: error.to_string() }.into());
+            diagnostics.push(warnings::tunnel_unanswered(error.to_string()));
         }
 
         let uses_unix_socket = config.known(TUNNEL.unix_socket()) == Some(true);
         if ca_pem.is_none() && !uses_unix_socket {
             let cluster = config.known(TUNNEL.cluster().name()).unwrap_or_default();
-            diagnostics.push(Warning::OpenToAllLocalUsers { cluster }.into());
+            diagnostics.push(warnings::tunnel_open_to_all(cluster));
         }
 
         let listen_error =

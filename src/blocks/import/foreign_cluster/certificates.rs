@@ -8,7 +8,6 @@ use crate::config::declare::object;
 use crate::config::field::Field;
 use crate::config::model::cluster::CaModel;
 use crate::config::model::server::ServerModel;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{CA, CLUSTER_CAS};
 use crate::etcd::certificates::{count_certificates, parse};
 use crate::fleet::servers::connections::Connections;
@@ -52,7 +51,7 @@ pub(super) async fn read_certificates(
     for (server, files) in files_by_server {
         let files = files.map_err(|error| {
             let problem = format!("Server {server} could not be queried: {error}.");
-            import_error_with_code(RefusalCode::ImportServerUnreachable, cluster_name, &problem)
+            import_error_with_code("import-unreached", cluster_name, &problem)
         })?;
 
         if !files.unreadable_paths.is_empty() {
@@ -60,7 +59,7 @@ pub(super) async fn read_certificates(
                 "Server {server}: the user that the member runs as can't read {}. Give that user or one of its groups read access, and import again.",
                 files.unreadable_paths.join(", ")
             );
-            return Err(import_error_with_code(RefusalCode::AdoptionMemberUnsuitable, cluster_name, &problem));
+            return Err(import_error_with_code("adoption-member-unfit", cluster_name, &problem));
         }
 
         for (purpose, pem, cas) in
@@ -121,7 +120,7 @@ fn unsupported_ca_file_error(cluster_name: &str, server: &str, purpose: &str) ->
         "Server {server}: the member's trusted-ca-file for {purpose} has to contain exactly one CA certificate. The file is missing, has \
          several certificates, or has a certificate that is not a CA's. Correct that file first, and import again."
     );
-    import_error_with_code(RefusalCode::AdoptionUnsupportedCa, cluster_name, &problem)
+    import_error_with_code("adoption-unsupported-authority", cluster_name, &problem)
 }
 
 /// The attribute for the CA of this kind. Fails unless all members trust the same one.
@@ -136,7 +135,7 @@ fn shared_ca_value(
             members' CA files (`peer-trusted-ca-file` for peers, `trusted-ca-file` for clients) with `openssl x509 -noout -fingerprint -in FILE`. \
             With the tool that manages the cluster now, give all members the same CA and certificates from that CA. Then import again."
         );
-        return Err(import_error_with_code(RefusalCode::AdoptionUnsupportedCa, cluster_name, &problem));
+        return Err(import_error_with_code("adoption-unsupported-authority", cluster_name, &problem));
     };
     Ok(object!(CA { certificate: certificate.as_str(), trusted: certificate.as_str(), private_key: Value::Null }))
 }

@@ -15,7 +15,6 @@ use crate::config::declare::object;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster::{self as model, ClusterModel};
 use crate::config::model::server::ServerModel;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::{CLUSTER, TLS};
 use crate::config::ssh_settings::PresentedHostKeys;
 use crate::core::topology::{ClusterName, Domain};
@@ -60,8 +59,7 @@ pub(super) async fn read_foreign_cluster(
     service: &str,
 ) -> Result<ImportedCluster, Diagnostics> {
     let name = target.cluster_name.as_str();
-    let cluster_error =
-        |problem: String| import_error_with_code(RefusalCode::AdoptionClusterUnsuitable, name, &problem);
+    let cluster_error = |problem: String| import_error_with_code("adoption-cluster-unfit", name, &problem);
     if service == format!("etcd-{name}.service") {
         return Err(cluster_error(format!(
             "The provider's own service for this cluster would also be called {service}. Give the cluster a different name in Terraform, both in the \
@@ -128,7 +126,7 @@ fn auth_enabled_error(cluster_name: &str, servers: &BTreeMap<String, ObservedFor
     let mut members = servers.values().map(|server| &server.adoptable_member);
     let ignores_common_names = members.any(|member| member.uses_tls && !member.client_cert_auth);
     let problem = if ignores_common_names { PASSWORD_AUTH_REFUSAL_MESSAGE } else { AUTH_ENABLED_REFUSAL_MESSAGE };
-    import_error_with_code(RefusalCode::AdoptionAuthEnabled, cluster_name, problem)
+    import_error_with_code("adoption-access-control", cluster_name, problem)
 }
 
 async fn observe_servers(
@@ -150,12 +148,12 @@ async fn observe_servers(
         match outcome {
             Err(error) => {
                 let errors = refuse(&format!("it could not be queried: {error}"));
-                diagnostics.append(errors.with_default_code(RefusalCode::ImportServerUnreachable.into()));
+                diagnostics.append(errors.with_default_code("import-unreached"));
             }
             Ok((ssh_host_keys, observed_service)) => {
                 match observed_service.member_and_version_if_adoptable(service, &models[&server]) {
                     Err(refusal) => {
-                        let code = refusal.first_blocker_code.unwrap_or(RefusalCode::AdoptionMemberUnsuitable.into());
+                        let code = refusal.first_blocker_code.unwrap_or("adoption-member-unfit");
                         diagnostics.append(refuse(&refusal.reasons).with_default_code(code));
                     }
                     Ok((adoptable_member, version)) => {
@@ -237,11 +235,7 @@ async fn query_members(
                     "The member on server {server} does not answer: {error}. All members have to be healthy. Repair that member, and import \
                         again."
                 );
-                diagnostics.append(import_error_with_code(
-                    RefusalCode::AdoptionMemberUnresponsive,
-                    cluster_name,
-                    &problem,
-                ));
+                diagnostics.append(import_error_with_code("adoption-member-unresponsive", cluster_name, &problem));
             }
         }
     }
@@ -281,8 +275,7 @@ async fn quorum_confirmed_member_list(
     responses: &BTreeMap<String, MemberStatusWithApi>,
     auth_error: impl Fn() -> Diagnostics,
 ) -> Result<Vec<Member>, Diagnostics> {
-    let unsuitable_error =
-        |problem: &str| import_error_with_code(RefusalCode::AdoptionClusterUnsuitable, cluster_name, problem);
+    let unsuitable_error = |problem: &str| import_error_with_code("adoption-cluster-unfit", cluster_name, problem);
     let Some(response) = responses.values().find(|response| !response.status.is_learner) else {
         return Err(unsuitable_error(
             "The cluster has no voting member among these servers. List the servers of all members in `servers` of the import.",

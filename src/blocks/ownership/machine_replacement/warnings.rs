@@ -7,77 +7,60 @@ use crate::plugin::diagnostics::Diagnostic;
 
 const GUIDE_REFERENCE: &str = "See \"Replace machines\" in the guide \"Add, remove and replace servers\".";
 
-/// The findings about new machines. `docs/guides/codes.md` lists their codes.
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "machines-")]
-pub(crate) enum MachineReplacementDiagnostic<'a> {
-    #[strum(serialize = "may-be-replaced")]
-    MayLoseQuorum { cluster: &'a str, risk: MachineReplacementQuorumRisk },
-    #[strum(serialize = "protected")]
-    QuorumLossRefused {
-        cluster: &'a str,
-        risk: MachineReplacementQuorumRisk,
-        with_new_id: Vec<String>,
-        with_unknown_id: Vec<String>,
-    },
-    #[strum(serialize = "are-new")]
-    MachinesAreNew { cluster: &'a str, servers: Vec<&'a str> },
+pub(crate) fn machines_may_be_replaced(cluster: &str, risk: MachineReplacementQuorumRisk) -> Diagnostic {
+    let detail = format!(
+        "These servers may get new machines in this plan: {}. {} Read the plan: if it replaces these instances, don't apply it as it is. \
+         Replace one instance in each apply, with `terraform apply -replace='<instance>'`. If the instances stay, \
+         or all keep their data volumes, no data is lost. {GUIDE_REFERENCE}",
+        risk.replaced_servers.join(", "),
+        describe_quorum_risk(&risk)
+    );
+    let summary = format!("This plan may cause quorum loss in the cluster {cluster}");
+    Diagnostic::warning("machines-may-be-replaced", summary, detail).at(CLUSTER.servers())
 }
 
-impl From<MachineReplacementDiagnostic<'_>> for Diagnostic {
-    fn from(finding: MachineReplacementDiagnostic<'_>) -> Self {
-        let code: &'static str = (&finding).into();
-        let diagnostic = match finding {
-            MachineReplacementDiagnostic::MayLoseQuorum { cluster, risk } => {
-                let detail = format!(
-                    "These servers may get new machines in this plan: {}. {} Read the plan: if it replaces these instances, don't apply it as it is. \
-                     Replace one instance in each apply, with `terraform apply -replace='<instance>'`. If the instances stay, \
-                     or all keep their data volumes, no data is lost. {GUIDE_REFERENCE}",
-                    risk.replaced_servers.join(", "),
-                    describe_quorum_risk(&risk)
-                );
-                let summary = format!("This plan may cause quorum loss in the cluster {cluster}");
-                Diagnostic::warning(code, summary, detail)
-            }
-            MachineReplacementDiagnostic::QuorumLossRefused { cluster, risk, with_new_id, with_unknown_id } => {
-                let mut possibly_replaced = risk.replaced_servers.clone();
-                possibly_replaced.retain(|name| !with_new_id.contains(name) && !with_unknown_id.contains(name));
-                let causes = [
-                    list_sentence("These servers get new machines, according to their `instance_id`", &with_new_id),
-                    list_sentence(
-                        "The `instance_id` of these servers is unknown in this plan, so their machines count as replaced",
-                        &with_unknown_id,
-                    ),
-                    list_sentence("These servers may get new machines", &possibly_replaced),
-                ];
-                let target_advice = match with_unknown_id.is_empty() {
-                    true => "",
-                    false => {
-                        "If the instances stay, their IDs are unknown only because of another change, such as one that a data source waits for. \
-                         Apply that change first, with `terraform apply -target='<other resource>'`. "
-                    }
-                };
-                let detail = format!(
-                    "{}{} So the plan is refused, unless the cluster has `deletion_protection = false`. This step changed nothing. {target_advice}Replace \
-                     one instance in each apply, with `terraform apply -replace='<instance>'`. Set `deletion_protection = false` for this apply only if \
-                     all instances keep their data volumes. {GUIDE_REFERENCE}",
-                    causes.concat(),
-                    describe_quorum_risk(&risk)
-                );
-                let summary = format!("This plan would cause quorum loss in the cluster {cluster}");
-                Diagnostic::error(summary, detail).with_default_code(Some(code))
-            }
-            MachineReplacementDiagnostic::MachinesAreNew { cluster, servers } => {
-                let detail = format!(
-                    "These servers have none of the cluster's files, as after a reinstallation: {}. Their members are missing, so the cluster tolerates \
-                     fewer failures. Run `terraform apply`. Replace no further machine until `terraform apply` has brought these members back.",
-                    servers.join(", ")
-                );
-                Diagnostic::warning(code, format!("The cluster {cluster} has lost members"), detail)
-            }
-        };
-        diagnostic.at(CLUSTER.servers())
-    }
+pub(crate) fn machines_protected(
+    cluster: &str,
+    risk: MachineReplacementQuorumRisk,
+    with_new_id: Vec<String>,
+    with_unknown_id: Vec<String>,
+) -> Diagnostic {
+    let mut possibly_replaced = risk.replaced_servers.clone();
+    possibly_replaced.retain(|name| !with_new_id.contains(name) && !with_unknown_id.contains(name));
+    let causes = [
+        list_sentence("These servers get new machines, according to their `instance_id`", &with_new_id),
+        list_sentence(
+            "The `instance_id` of these servers is unknown in this plan, so their machines count as replaced",
+            &with_unknown_id,
+        ),
+        list_sentence("These servers may get new machines", &possibly_replaced),
+    ];
+    let target_advice = match with_unknown_id.is_empty() {
+        true => "",
+        false => {
+            "If the instances stay, their IDs are unknown only because of another change, such as one that a data source waits for. \
+             Apply that change first, with `terraform apply -target='<other resource>'`. "
+        }
+    };
+    let detail = format!(
+        "{}{} So the plan is refused, unless the cluster has `deletion_protection = false`. This step changed nothing. {target_advice}Replace \
+         one instance in each apply, with `terraform apply -replace='<instance>'`. Set `deletion_protection = false` for this apply only if \
+         all instances keep their data volumes. {GUIDE_REFERENCE}",
+        causes.concat(),
+        describe_quorum_risk(&risk)
+    );
+    let summary = format!("This plan would cause quorum loss in the cluster {cluster}");
+    Diagnostic::refusal("machines-protected", summary, detail).at(CLUSTER.servers())
+}
+
+pub(crate) fn machines_are_new(cluster: &str, servers: Vec<&str>) -> Diagnostic {
+    let detail = format!(
+        "These servers have none of the cluster's files, as after a reinstallation: {}. Their members are missing, so the cluster tolerates \
+         fewer failures. Run `terraform apply`. Replace no further machine until `terraform apply` has brought these members back.",
+        servers.join(", ")
+    );
+    Diagnostic::warning("machines-are-new", format!("The cluster {cluster} has lost members"), detail)
+        .at(CLUSTER.servers())
 }
 
 /// A sentence that lists the servers, with a space after it. Empty if there are none.

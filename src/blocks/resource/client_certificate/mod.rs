@@ -26,7 +26,6 @@ use crate::plugin::block::{
 use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::schema::Schema;
 use crate::plugin::value::Value;
-use warnings::Warning;
 
 /// The attributes that are computed when a certificate is issued.
 const ATTRIBUTES_SET_AT_ISSUANCE: [Field; 5] = [
@@ -192,14 +191,7 @@ impl Resource for ClientCertificateResource {
             && self.connections.cluster_session(self.name()).once_per_run.mark_reported_if_first_in_run("replace")
         {
             // A block does not know its address, and Terraform drops the warnings of the plan that shows a replacement.
-            diagnostics.push(
-                Warning::CertificateWillBeRevoked {
-                    client: "each client in -replace",
-                    serials: Vec::new(),
-                    is_name_unknown: false,
-                }
-                .into(),
-            );
+            diagnostics.push(warnings::certificate_will_be_revoked("each client in -replace", Vec::new(), false));
         }
         // The delete of a replaced certificate gets the private state of the create.
         let allows_unreachable =

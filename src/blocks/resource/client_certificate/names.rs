@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::client_ca_certificate;
-use super::warnings::Warning;
+use super::warnings;
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::core::access::certificate_names::NameChange;
 use crate::fleet::servers::connections::Connections;
@@ -22,5 +22,5 @@ pub(super) fn record_and_check(connections: &Connections, prior: &Value, planned
         BTreeSet::from_iter([prior, planned].into_iter().filter_map(|block| client_ca_certificate(block).as_str()));
     let moved =
         cas.into_iter().filter_map(|ca| connections.cluster_session(ca).certificate_names.record(change.clone()));
-    moved.min().map(|name| Warning::CertificateNameMoves { name: &name }.into())
+    moved.min().map(|name| warnings::certificate_name_moves(&name))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::warnings::Warning;
+use super::warnings;
 use crate::ambient::clock;
 use crate::blocks::ownership::cluster_destroy_notes::plan_destroys_cluster_of_name;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
@@ -12,7 +12,7 @@ use crate::core::topology::ClusterName;
 use crate::etcd::certificates::{ExpiringSerials, share_a_certificate};
 use crate::etcd::layout::Layout;
 use crate::fleet::members::revocation::RevocationTarget;
-use crate::fleet::members::revocation::warnings::RevocationWarning;
+use crate::fleet::members::revocation::warnings as revocation_warnings;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::unreachable;
 use crate::plugin::diagnostics::{Diagnostic, Severity};
@@ -35,11 +35,11 @@ pub(super) fn plan_warning(state: &Value, planned: &Value) -> Option<Diagnostic>
     let issued = Some(issued(state)).filter(|issued| !issued.is_empty())?;
     let client = &client_name(state);
     if revocation_settings(state.get(CERTIFICATE.cluster().tls())).unrevoked.is_superset(&issued.serials()) {
-        return Some(RevocationWarning::CertificateStaysUnrevoked { owner: client, serials: issued.serials() }.into());
+        return Some(revocation_warnings::certificate_stays_unrevoked(client, issued.serials()));
     }
     let serials = issued.texts().map(|(serial, _)| serial).collect();
     let is_name_unknown = planned.get(CERTIFICATE.common_name()).is_unknown();
-    Some(Warning::CertificateWillBeRevoked { client, serials, is_name_unknown }.into())
+    Some(warnings::certificate_will_be_revoked(client, serials, is_name_unknown))
 }
 
 fn trusted_client_cas(block: &Value) -> Option<&str> {
@@ -89,9 +89,7 @@ async fn revoke(
         let reasons = vec!["The argument `cluster` has no servers.".to_owned()];
         let lines_for_tls = &hcl_to_revoke(&serials.serials())?;
         let severity = Severity::Warning;
-        return Some(
-            RevocationWarning::NotRevoked { owner: &client_name(state), reasons, lines_for_tls, severity }.into(),
-        );
+        return Some(revocation_warnings::not_revoked(&client_name(state), reasons, lines_for_tls, severity));
     };
 
     let may_miss_servers =

@@ -1,7 +1,7 @@
 //! The attribute `advertise_to_clients`.
 
-use super::refusals::ClusterRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::topology::{AdvertisedClientUrlKind, Scheme, Topology};
 use crate::plugin::diagnostics::Diagnostic;
@@ -26,8 +26,8 @@ pub(super) fn plan_advertise_to_clients(
     let topology = topology?;
     if kind == AdvertisedClientUrlKind::PublicAddresses && topology.scheme() == Scheme::Http {
         let setting_came_from_import = config.get(field).is_null();
-        return Some(ClusterRefusal::AdvertisedPublicWithoutTls { setting_came_from_import }.into());
+        return Some(refusals::advertised_public_without_tls(setting_came_from_import));
     }
     let servers = kind.servers_advertising_unroutable_ip(topology);
-    (!servers.is_empty()).then(|| Warning::AdvertisedPrivateAcrossNetworks { servers }.into())
+    (!servers.is_empty()).then(|| warnings::advertised_private_across_networks(servers))
 }

@@ -1,7 +1,7 @@
 //! Whether a cluster was bootstrapped. Its state may predate the bootstrap, since a create ends before the members
 //! start.
 
-use super::refusals::ClusterRefusal;
+use super::refusals;
 use super::{ClusterResource, decode_without_cas};
 use crate::backend::etcd::cluster::cleanup::PriorCluster;
 use crate::blocks::ownership::bootstrap_status::{bootstrapped_per_state_or_refresh, refresh_found_all_data_lost};
@@ -35,7 +35,7 @@ impl ClusterResource {
     /// neither clients nor old members could distinguish the two.
     pub(super) fn check_lost_clusters_token_not_reused(&self, prior: &Value, planned: &Value) -> Diagnostics {
         if prior.is_null() && refresh_found_all_data_lost(&self.connections, planned, CLUSTER.token()) {
-            Diagnostic::from(ClusterRefusal::LostClusterTokenReused).into()
+            refusals::cluster_token_reused().into()
         } else {
             Diagnostics::new()
         }

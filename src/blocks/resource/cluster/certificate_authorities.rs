@@ -11,7 +11,7 @@ use super::ca_rotation_phases::{
     ROTATION_PHASE_TRUSTING_BOTH_CAS,
 };
 use super::certificate_revocation::dropped_revocations_warning;
-use super::warnings::Warning;
+use super::warnings;
 use crate::ambient::clock;
 use crate::config::declare::object;
 use crate::config::model::ca_checks::{self, CA_STATE_AND_CONFIG_FIELDS, is_next_ca_dropped, is_same_certificate};
@@ -109,7 +109,7 @@ fn plan_rotation(
     planned.set(CLUSTER.certificate_authorities(), prior_cas.clone());
     planned.set(CLUSTER.rotation(), prior.get(CLUSTER.rotation()).clone());
     if let Some(attribute) = attribute_of_dropped_next_ca(prior_cas, tls, now) {
-        return Diagnostic::from(Warning::CaRotationHeld { attribute }).into();
+        return warnings::ca_rotation_held(attribute).into();
     }
 
     if let Some(next_step) = step_that_needs_request(phase, prior_cas, now).filter(|_| request != Request::NextStep) {
@@ -118,7 +118,7 @@ fn plan_rotation(
             planned.set(CLUSTER.certificate_authorities(), Value::from_fields(unknown_cas));
             planned.set(CLUSTER.rotation(), Value::Unknown);
         }
-        return Diagnostic::from(Warning::CaRotationWaits { next_step }).into();
+        return warnings::ca_rotation_waits(next_step).into();
     }
     let is_requested = request != Request::Nothing;
     let cas = CA_STATE_AND_CONFIG_FIELDS.map(|(kind, attribute)| {
@@ -151,7 +151,7 @@ fn plan_rotation(
     let replaces_expired_ca =
         cas.iter().any(|(kind, ca)| has_expired(prior_cas.get(kind), now) && ca != prior_cas.get(kind));
     if replaces_expired_ca {
-        warnings.push(Warning::AllMembersRestartAtOnce.into());
+        warnings.push(warnings::all_members_restart());
     }
     warnings.extend(rotation_step_warning(phase, next_phase.as_str()));
 
@@ -205,7 +205,7 @@ fn rotation_step_warning(phase: Option<&str>, next_phase: Option<&str>) -> Optio
         None if phase == Some(ROTATION_PHASE_CERTS_REISSUED) => 3,
         None => return None,
     };
-    Some(Warning::CaRotationInProgress { rotation_step_number }.into())
+    Some(warnings::authorities_replaced(rotation_step_number))
 }
 
 /// Repairs CA certificates in a state that have U+FFFD where their files had carriage returns, or text after an `END`

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::refusals::ClusterRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use crate::ambient::clock;
 use crate::backend::etcd::cluster::certificates;
 use crate::backend::etcd::cluster::observation::{ServerObservation, ca_digests};
@@ -64,7 +64,7 @@ pub(super) async fn warn_if_records_are_lost(
     let layout = Layout::new(&ClusterName::parse(&old.name).ok()?, None).ok()?;
     let target =
         RevocationTarget { servers: new.servers.clone(), ..RevocationTarget::for_cluster(connections, old, &layout)? };
-    target.read_revoked().await.is_none().then(|| Warning::OldCertificatesStayValid { is_restore: false }.into())
+    target.read_revoked().await.is_none().then(|| warnings::old_certificates_stay_valid(false))
 }
 
 /// A warning if serial numbers leave `tls.revoked` in a plan that starts or continues a CA rotation.
@@ -74,7 +74,7 @@ pub(super) fn dropped_revocations_warning(prior: &Value, planned: &Value) -> Opt
     }
     let (before, after) = (known_revoked_serials(prior)?, known_revoked_serials(planned)?);
     let serials: Vec<String> = before.difference(&after).map(Serial::to_string).collect();
-    (!serials.is_empty()).then(|| Warning::RevocationDropped { serials }.into())
+    (!serials.is_empty()).then(|| warnings::revocation_dropped(serials))
 }
 
 /// The serial numbers in `tls.revoked`; `None` while any of them is unknown.
@@ -100,13 +100,8 @@ pub(super) async fn check_revoked_certs_not_in_use(connections: &Connections, cl
         let Ok(certificates) = certificates else { continue };
         for (certificate_file, serial) in certificates.serial_numbers() {
             if revoked_serials.contains(&serial) {
-                let refusal = ClusterRefusal::RevokedCertificateInUse {
-                    cluster: &cluster.name,
-                    server,
-                    certificate_file,
-                    serial,
-                };
-                diagnostics.push(refusal.into());
+                let refusal = refusals::certificate_in_use(&cluster.name, server, certificate_file, serial);
+                diagnostics.push(refusal);
             }
         }
     }

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use super::preflight_diagnostics;
-use super::refusals::ClusterRefusal;
+use super::refusals;
 use super::restore_plan::unusable_snapshot_error;
-use super::warnings::Warning;
+use super::warnings;
 use crate::backend::etcd::cluster::cleanup::PriorCluster;
 use crate::backend::etcd::cluster::reconcile::ClusterBackend;
 use crate::backend::etcd::cluster::restore::BootstrapSnapshot;
@@ -27,7 +27,7 @@ use crate::core::topology::{ClusterName, Topology};
 use crate::etcd::layout::Layout;
 use crate::etcd::manual_cleanup;
 use crate::fleet::members::removal_outcome::failed_disk_error;
-use crate::fleet::servers::warnings::{ServerFaultWarning, earlier_data_warning};
+use crate::fleet::servers::warnings as server_fault_warnings;
 use crate::fleet::servers::{machine_identity, mounts};
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -114,7 +114,7 @@ fn server_attribute_path(server: &str) -> Path {
 fn server_not_updated_warning(server: &str, failure: &ServerFailure) -> Diagnostic {
     // A script that was sent before the connection was lost may or may not have run.
     let may_have_been_written = matches!(failure.cause, FailureCause::ConnectionLost);
-    Warning::PeerAddressesNotWritten { server, may_have_been_written, reason: &failure.message }.into()
+    warnings::server_not_written(server, may_have_been_written, &failure.message)
 }
 
 /// Each server's name with the token of the other cluster that it belongs to. `None` if any of the servers has a
@@ -220,12 +220,10 @@ pub(super) fn cleanup_diagnostics<'a>(
         .into_iter()
         .flat_map(|(server, outcome)| match outcome {
             CleanupOutcome::Ran(report) => cleanup_report_diagnostics(server, report),
-            CleanupOutcome::Unreachable(reason) => {
-                Diagnostic::from(Warning::ServerNotCleanedUp { cluster, server, reason }).into()
-            }
+            CleanupOutcome::Unreachable(reason) => warnings::server_not_cleared(cluster, server, reason).into(),
             CleanupOutcome::DiskFailed(error) => failed_disk_error(server, error).into(),
             CleanupOutcome::LeftOnFailedDisk(error) => {
-                Diagnostic::from(ServerFaultWarning::ServerLeftOnFailedDisk { server, error }).into()
+                server_fault_warnings::server_left_on_failed_disk(server, error).into()
             }
             CleanupOutcome::Failed(reason) => {
                 let summary = format!("Server {server} could not be cleaned up");
@@ -239,15 +237,15 @@ pub(super) fn cleanup_diagnostics<'a>(
 fn cleanup_report_diagnostics(server: &str, report: &CleanupReport) -> Diagnostics {
     let mut diagnostics = Diagnostics::new();
     if let Some(directory) = &report.untouched_snapshot_dir {
-        diagnostics.push(ServerFaultWarning::SnapshotsLeft { server, directory }.into());
+        diagnostics.push(server_fault_warnings::snapshots_left(server, directory));
     }
-    diagnostics.extend(earlier_data_warning(server, &report.earlier_data_dirs));
+    diagnostics.extend(server_fault_warnings::earlier_data_warning(server, &report.earlier_data_dirs));
     let mounts_message =
         mounts::blocking_mounts_message(server, &report.blocking_mounts, "This step changed nothing there.");
     if report.blocked_by_running_member {
-        diagnostics.push(ClusterRefusal::RemovedServerStillInUse { server }.into());
+        diagnostics.push(refusals::server_still_in_use(server));
     } else if let Some(directory) = &report.blocking_member_data_dir {
-        diagnostics.push(ClusterRefusal::RemovedServerStillHoldsData { server, directory }.into());
+        diagnostics.push(refusals::server_still_holds_data(server, directory));
     } else if let Some(detail) = mounts_message {
         let error = Diagnostic::error(format!("Server {server} could not be cleaned up"), detail);
         diagnostics.push(mounts::with_blocking_mounts_error_code(error.at(server_attribute_path(server))));
@@ -255,13 +253,13 @@ fn cleanup_report_diagnostics(server: &str, report: &CleanupReport) -> Diagnosti
         diagnostics.push(mounts::unmounted_disk_error(server, mount_point).at(server_attribute_path(server)));
     }
     if let Some(other_cluster_token) = &report.other_cluster_token {
-        diagnostics.push(Warning::ServerOfAnotherCluster { server, other_cluster_token }.into());
+        diagnostics.push(warnings::server_of_another_cluster(server, other_cluster_token));
     }
     if let Some(other_member_name) = &report.other_servers_member_name {
-        diagnostics.push(Warning::ServerOfAnotherMember { server, other_member_name }.into());
+        diagnostics.push(warnings::server_of_another_member(server, other_member_name));
     }
     if let Some(directory) = &report.preserved_data_path {
-        diagnostics.push(Warning::MemberDataKeptOnServer { server, directory }.into());
+        diagnostics.push(warnings::data_kept(server, directory));
     }
     diagnostics
 }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::refusals::ClusterRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use super::{ClusterResource, planned_attributes, snapshot_series};
 use crate::blocks::import::{ImportedCluster, ImportedMember, import_error, import_id, read_cluster};
 use crate::config::declare::object;
@@ -64,7 +64,7 @@ impl ClusterResource {
         let uses_tls = !state.get(CLUSTER.certificate_authorities()).is_null();
         if uses_tls && (keys.peer_private_key.is_none() || keys.client_private_key.is_none()) {
             let cluster = target.cluster_name.as_str();
-            diagnostics.push(Warning::CaKeysUnknown { cluster, is_adopted }.into());
+            diagnostics.push(warnings::authority_keys_unknown(cluster, is_adopted));
         }
         Ok((state, diagnostics))
     }
@@ -81,7 +81,7 @@ pub(super) fn refuse_dropped_names(private: &ClusterPrivateState, planned: &Valu
         }
     }
     let is_known = extra_names.is_wholly_known() && !planned.get(CLUSTER.tls()).is_unknown();
-    (is_known && names.len() > configured_count).then(|| ClusterRefusal::CertificateNamesDropped { names }.into())
+    (is_known && names.len() > configured_count).then(|| refusals::certificate_names_dropped(names))
 }
 
 /// The warnings for the import of a cluster that the provider did not create: options that differ or are dropped,
@@ -91,13 +91,11 @@ fn adoption_warnings(imported_cluster: &ImportedCluster) -> Diagnostics {
     let urls = imported_cluster.members.values().filter_map(|member| member.comma_separated_client_urls.as_deref());
     let lines = differing_option_lines(&imported_cluster.members);
     let warnings = [
-        (!lines.is_empty()).then_some(Warning::AdoptionOptionsDiffer { differing_option_lines: lines }),
-        (!options.is_empty()).then_some(Warning::AdoptionOptionsDropped { options }),
-        imported_cluster
-            .has_unsupported_client_urls
-            .then(|| Warning::AdvertisedUrlsChange { current_urls: urls.collect() }),
+        (!lines.is_empty()).then_some(warnings::adoption_options_differ(lines)),
+        (!options.is_empty()).then_some(warnings::adoption_options_dropped(options)),
+        imported_cluster.has_unsupported_client_urls.then(|| warnings::advertised_kind_changes(urls.collect())),
     ];
-    warnings.into_iter().flatten().map(Diagnostic::from).collect()
+    warnings.into_iter().flatten().collect()
 }
 
 fn differing_option_lines(members: &BTreeMap<String, ImportedMember>) -> Vec<String> {

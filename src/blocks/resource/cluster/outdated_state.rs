@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::backend::etcd::cluster::observation::ca_digests;
-use crate::blocks::ownership::outdated_state::OutdatedStateRefusal;
+use crate::blocks::ownership::outdated_state::{older_state_authorities, older_state_token};
 use crate::config::model::cluster::ClusterCas;
 use crate::config::model::preflight::servers_needing_preflight;
 use crate::config::schema::cluster::CLUSTER;
@@ -40,11 +40,9 @@ pub(super) fn refuse_if_state_is_outdated(
             .collect(),
         cas: &trusted_ca_digests(prior) | &trusted_ca_digests(planned),
     };
-    let refusal = match find_outdated_state_evidence(&in_state_or_config, &on_servers)? {
-        OutdatedStateEvidence::ServersWithUnknownToken(servers) => {
-            OutdatedStateRefusal::ServersWithUnknownToken(servers)
-        }
-        OutdatedStateEvidence::ServersWithOnlyUnknownCas(servers) => OutdatedStateRefusal::CasNotInState(servers),
-    };
-    Some(refusal.into_diagnostic(prior.known(CLUSTER.name())?))
+    let cluster = prior.known(CLUSTER.name())?;
+    Some(match find_outdated_state_evidence(&in_state_or_config, &on_servers)? {
+        OutdatedStateEvidence::ServersWithUnknownToken(servers) => older_state_token(cluster, &servers),
+        OutdatedStateEvidence::ServersWithOnlyUnknownCas(servers) => older_state_authorities(cluster, &servers),
+    })
 }

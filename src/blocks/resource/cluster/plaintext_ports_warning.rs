@@ -1,6 +1,6 @@
 //! The warning of a plan that lets members without TLS listen beyond their own network.
 
-use super::warnings::Warning;
+use super::warnings;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::plugin::diagnostics::Diagnostic;
@@ -19,6 +19,5 @@ pub(super) fn newly_public_ports_warning(prior: &Value, planned: &Value) -> Opti
         Some(format!("{name} ({address}, {port})"))
     });
     let server_and_address_descriptions: Vec<String> = opened_ports.collect();
-    (!server_and_address_descriptions.is_empty())
-        .then(|| Warning::PlaintextPortOpens { server_and_address_descriptions }.into())
+    (!server_and_address_descriptions.is_empty()).then(|| warnings::plain_port_opens(server_and_address_descriptions))
 }

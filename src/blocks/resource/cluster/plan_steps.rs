@@ -4,7 +4,7 @@
 use futures::FutureExt as _;
 
 use super::certificate_authorities::RotationContext;
-use super::refusals::ClusterRefusal;
+use super::refusals;
 use super::{
     ClusterResource, outdated_state, planned_attributes, preflight_measurements, recovery, renamed_servers,
     replaced_tokens, restore_plan, snapshot_rollback,
@@ -157,7 +157,7 @@ impl ClusterResource {
             // An error in `recovery` itself says how to write it.
             let mut errors: Diagnostics =
                 value_diagnostics.into_iter().filter(|diagnostic| diagnostic.severity == Severity::Error).collect();
-            errors.push(ClusterRefusal::RollbackUnfinished.into());
+            errors.push(refusals::rollback_unfinished());
             return errors;
         }
 

@@ -5,8 +5,8 @@ use std::fmt;
 
 use serde_json::Value as Json;
 
-use super::refusals::ClusterRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use super::{
     advertise_to_clients, certificate_authorities, endpoints, failure_domains, plaintext_ports_warning,
     preflight_measurements, recovery, snapshot_series,
@@ -135,7 +135,7 @@ fn topology_warnings(planned: &Value, topology: &Topology) -> Diagnostics {
     let leader_networks = planned.known(CLUSTER.leader_networks()).unwrap_or_default();
     for network in leader_networks.iter().filter_map(Value::as_str) {
         if servers.values().all(|server| server.network.as_str() != network) {
-            warnings.push(Warning::LeaderNetworkUnknown { network }.into());
+            warnings.push(warnings::leader_network_unknown(network));
         }
     }
     warnings
@@ -146,10 +146,10 @@ fn tls_warnings(prior: &Value, planned: &Value) -> Diagnostics {
     let tls = planned.get(CLUSTER.tls());
     let sets_nothing = tls.as_map().is_some_and(|settings| settings.values().all(Value::is_null));
     if sets_nothing && tls != prior.get(CLUSTER.tls()) {
-        warnings.push(Warning::TlsBlockEmpty.into());
+        warnings.push(warnings::tls_sets_nothing());
     }
     if planned.known(CLUSTER.tls().enabled()) == Some(false) {
-        warnings.push(Warning::ClusterWithoutTls.into());
+        warnings.push(warnings::without_tls());
         warnings.extend(plaintext_ports_warning::newly_public_ports_warning(prior, planned));
     }
     warnings
@@ -181,13 +181,7 @@ fn plan_bootstrap_attributes(
             && !recovery::pending_recovery(prior, planned).is_some_and(|recovery| recovery.is_rollback())
         {
             let reuses_machines_under_new_names = renames_a_machine(prior, planned);
-            diagnostics.push(
-                ClusterRefusal::ClusterAllServersChanged {
-                    old_servers: prior_servers,
-                    reuses_machines_under_new_names,
-                }
-                .into(),
-            );
+            diagnostics.push(refusals::cluster_all_servers_changed(prior_servers, reuses_machines_under_new_names));
         }
     }
     if bootstrapped != Some(true) && prior_servers != planned_servers {
@@ -240,7 +234,7 @@ pub(super) fn check_cluster_identity_unchanged(prior: &Value, planned: &Value, d
     }
     let refuse = |attribute: Field| {
         let old_value = prior.get(attribute).as_str();
-        Diagnostic::from(ClusterRefusal::ClusterIdentityChanged { attribute, old_value })
+        refusals::cluster_identity_changed(attribute, old_value)
     };
     attributes.into_iter().map(refuse).collect()
 }

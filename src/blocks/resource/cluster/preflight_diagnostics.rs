@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::warnings::Warning;
+use super::warnings;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::preflight::{MTU_CODE, PreflightReport, Severity, render_failed_pairs_table};
 use crate::core::reconcile::cluster::ReconcileClusterError;
@@ -23,7 +23,7 @@ pub(super) fn report_to_diagnostics(cluster: &str, report: &PreflightReport) -> 
     if !messages.is_empty() {
         // One warning holds all findings, since Terraform shows only the first of several with the same summary.
         let codes = sentence_listing_finding_codes(report, Severity::Warning);
-        diagnostics.push(Warning::PreflightFindings { cluster, messages, codes }.into());
+        diagnostics.push(warnings::preflight_warnings(cluster, messages, codes));
     }
     diagnostics
 }

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::refusals::ClusterRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use crate::config::declare::object;
 use crate::config::field::Field;
 use crate::config::model::preflight::{PreflightModel, servers_needing_preflight};
@@ -89,7 +89,7 @@ fn plan_raft_timing(
         let impact = RestartImpact::of_voters(count(prior), count(planned));
         if prior_timing.is_some() && !unset_fields.is_empty() && impact != RestartImpact::Harmless {
             let new_networks = new_networks.map(|networks| Vec::from_iter(networks).join(", "));
-            diagnostics.push(Warning::RaftTimingMayChange { new_networks, impact }.into());
+            diagnostics.push(warnings::timing_may_change(new_networks, impact));
         }
         for field in unset_fields {
             planned.set(field, Value::Unknown);
@@ -107,8 +107,7 @@ fn plan_raft_timing(
 fn election_timeout_refusal(prior: &Value, config: &Value) -> Option<Diagnostic> {
     let configured_ms = config.known(CLUSTER.election_timeout())?;
     let lowest_allowed_ms = prior_raft_timing(prior)?.election_timeout_ms.min(raft_timing::MIN_ELECTION_TIMEOUT_MS);
-    (configured_ms < i64::from(lowest_allowed_ms))
-        .then(|| ClusterRefusal::ElectionTimeoutTooShort { configured_ms }.into())
+    (configured_ms < i64::from(lowest_allowed_ms)).then(|| refusals::election_timeout_too_short(configured_ms))
 }
 
 /// The values for `heartbeat_interval` and `election_timeout` where the configuration does not set them. The state's
@@ -140,7 +139,7 @@ fn short_election_timeout_warning(config: &Value, longest_round_trip_ms: Option<
     let advised_ms = RaftTiming::for_longest_round_trip(longest_round_trip_ms.unwrap_or(0.0)).election_timeout_ms;
     let is_short =
         f64::from(u32::try_from(configured_ms).ok()?) < min_timeout_ms && configured_ms < i64::from(advised_ms);
-    is_short.then(|| Warning::ElectionTimeoutShort { longest_round_trip_ms, configured_ms, advised_ms }.into())
+    is_short.then(|| warnings::election_timeout_short(longest_round_trip_ms, configured_ms, advised_ms))
 }
 
 /// The planned `measured` if the plan only adds servers, and else `None`. The old pairs keep their positions, and each

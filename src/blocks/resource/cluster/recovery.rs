@@ -7,8 +7,8 @@ use std::sync::OnceLock;
 
 use sha2::{Digest as _, Sha256};
 
-use super::refusals::ClusterRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use crate::backend::etcd::cluster::survivor_rebuild::{QuorumRecoveryBackend, move_data_aside_command};
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
@@ -56,14 +56,14 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     let survivor = model.survivor.as_deref();
     let lost = model.lost.unwrap_or_default();
     if survivor.is_some() == model.snapshot_file.is_some() {
-        return Some(ClusterRefusal::RecoveryNeedsSurvivorOrSnapshot.into());
+        return Some(refusals::recovery_needs_one_source());
     }
     if let Some(servers) = config.known(CLUSTER.servers()) {
         if let Some(survivor) = survivor.filter(|survivor| !servers.contains_key(*survivor)) {
-            return Some(ClusterRefusal::RecoverySurvivorNotInServers { survivor }.into());
+            return Some(refusals::recovery_survivor_missing(survivor));
         }
         if let Some(name) = lost.iter().find(|name| servers.contains_key(*name)) {
-            return Some(ClusterRefusal::RecoveryLostServerStillListed { server: name }.into());
+            return Some(refusals::recovery_lost_server_stays(name));
         }
     }
 
@@ -73,7 +73,7 @@ pub(super) fn validate(config: &Value) -> Option<Diagnostic> {
     if model.accept_data_loss == *required_phrase {
         return None;
     }
-    Some(ClusterRefusal::RecoveryLossNotAccepted { survivor, required_phrase }.into())
+    Some(refusals::recovery_loss_not_accepted(survivor, required_phrase))
 }
 
 /// Where the new cluster of a recovery or rollback gets its data.
@@ -110,18 +110,16 @@ impl PlannedRecovery {
 /// the cluster's update failed afterward.
 pub(super) fn recovery_done_warning(cluster: &str, recovery: &PlannedRecovery, update_succeeded: bool) -> Diagnostic {
     let warning = match &recovery.source {
-        RecoverySource::SurvivorServer(survivor) if update_succeeded => Warning::ClusterRecovered { cluster, survivor },
+        RecoverySource::SurvivorServer(survivor) if update_succeeded => warnings::cluster_recovered(cluster, survivor),
         RecoverySource::SnapshotFile(snapshot_file) if update_succeeded => {
-            Warning::ClusterRolledBack { cluster, snapshot_file }
+            warnings::cluster_rolled_back(cluster, snapshot_file)
         }
         RecoverySource::SurvivorServer(survivor) => {
-            Warning::RecoveredButLaterStepFailed { cluster, data_source_description: format!("the data on {survivor}") }
+            warnings::failed_after_recovery(cluster, format!("the data on {survivor}"))
         }
-        RecoverySource::SnapshotFile(file) => {
-            Warning::RecoveredButLaterStepFailed { cluster, data_source_description: format!("the snapshot {file}") }
-        }
+        RecoverySource::SnapshotFile(file) => warnings::failed_after_recovery(cluster, format!("the snapshot {file}")),
     };
-    warning.into()
+    warning
 }
 
 /// The recovery or rollback that is still to be done, if any. A recovery from a survivor is done once the state has the
@@ -180,7 +178,7 @@ pub(super) fn plan_recovery(
 ) -> (Option<PlannedRecovery>, Diagnostics) {
     let mut diagnostics = Diagnostics::new();
     if prior.is_null() && !planned.get(CLUSTER.recovery()).is_null() {
-        diagnostics.push(ClusterRefusal::RecoveryOfNewCluster.into());
+        diagnostics.push(refusals::recovery_no_cluster());
     }
     let Some(recovery) = pending_recovery(prior, planned) else {
         return (None, diagnostics);
@@ -189,7 +187,7 @@ pub(super) fn plan_recovery(
 
     let configured_token = config.known(CLUSTER.token());
     if configured_token.is_some_and(|token| token == recovery.old_token) {
-        diagnostics.push(ClusterRefusal::RecoveryKeepsOldToken.into());
+        diagnostics.push(refusals::recovery_same_token());
     } else {
         planned.set(CLUSTER.token(), recovery.new_token.as_str());
     }
@@ -222,16 +220,16 @@ fn check_servers(prior: &Value, planned: &Value, recovery: &PlannedRecovery, dia
             let cluster = prior.known(CLUSTER.name()).unwrap_or_default();
             let lost_servers = (recovery.servers_declared_lost.len() >= quorum_size)
                 .then(|| recovery.servers_declared_lost.iter().map(String::as_str).collect());
-            diagnostics.push(Warning::OldMachinesMayFormQuorum { cluster, lost_servers }.into());
+            diagnostics.push(warnings::recovery_leaves_quorum(cluster, lost_servers));
         }
         if !prior_servers.contains(server) {
-            diagnostics.push(ClusterRefusal::RecoveryUnknownServer { server }.into());
+            diagnostics.push(refusals::recovery_unknown_server(server));
         }
     }
     if let Some(name) =
         prior_servers.difference(&planned_servers).find(|name| !recovery.servers_declared_lost.contains(*name))
     {
-        diagnostics.push(ClusterRefusal::RemovedServerNotDeclaredLost { server: name }.into());
+        diagnostics.push(refusals::recovery_leaving_server_unnamed(name));
     }
 }
 
@@ -263,7 +261,7 @@ pub(super) async fn recover_from_survivor(
 pub(super) fn success_warnings(backend: &QuorumRecoveryBackend<'_>) -> Diagnostics {
     let mut warnings = Diagnostics::new();
     if backend.revision_was_not_bumped.get().is_some() {
-        warnings.push(Warning::RecoveryRevisionNotBumped.into());
+        warnings.push(warnings::revision_not_bumped());
     }
     warnings
 }

@@ -1,7 +1,7 @@
 //! The attribute `replaced_tokens`, with which the members of a cluster stop those of the clusters before it.
 
 use super::recovery::PlannedRecovery;
-use super::refusals::ClusterRefusal;
+use super::refusals;
 use crate::config::schema::cluster::CLUSTER;
 use crate::etcd::replaced_cluster::TokenDigest;
 use crate::plugin::diagnostics::Diagnostic;
@@ -20,7 +20,7 @@ pub(super) fn plan(prior: &Value, planned: &mut Value, recovery: Option<&Planned
     let is_return = digests.contains(&digest(&recovery.new_token));
     digests.push(digest(&recovery.old_token));
     planned.set(CLUSTER.replaced_tokens(), digests);
-    is_return.then(|| ClusterRefusal::RecoveryKeepsOldToken.into())
+    is_return.then(refusals::recovery_same_token)
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use time::format_description::well_known::Rfc3339;
 
-use super::refusals::ClusterRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use crate::ambient::clock;
 use crate::config::declare::object;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
@@ -68,7 +68,7 @@ async fn plan_for_new_cluster(
 
     let model = from_value::<RestoreModel>(&restore).ok()?;
     if planned.known(CLUSTER.tls().client_ca_certificate()).is_some() {
-        diagnostics.push(Warning::OldCertificatesStayValid { is_restore: true }.into());
+        diagnostics.push(warnings::old_certificates_stay_valid(true));
     }
     if intent != RunIntent::RestoreFromSnapshot
         || !restore.is_wholly_known()
@@ -100,10 +100,10 @@ async fn plan_for_new_cluster(
 pub(super) fn snapshot_warnings(cluster: &str, file: &str, info: &SnapshotInfo) -> Diagnostics {
     let foreign_name = SnapshotName::from_path(file).filter(|name| name.cluster != cluster);
     let warnings = [
-        foreign_name.as_ref().map(|name| Warning::SnapshotOfOtherCluster { cluster, named: &name.cluster }),
-        info.has_corrupt_alarm.then_some(Warning::SnapshotHasAlarm { cluster }),
+        foreign_name.as_ref().map(|name| warnings::snapshot_of_other_cluster(cluster, &name.cluster)),
+        info.has_corrupt_alarm.then_some(warnings::snapshot_has_alarm(cluster)),
     ];
-    warnings.into_iter().flatten().map(Diagnostic::from).collect()
+    warnings.into_iter().flatten().collect()
 }
 
 fn plan_for_existing_cluster(
@@ -125,7 +125,7 @@ fn plan_for_existing_cluster(
             && (terraform_command::has_replace_option_for_cluster()
                 || prior.get(CLUSTER.token()) != planned.get(CLUSTER.token()));
         if prior_restore != planned_restore && !planned_restore.is_null() && !is_replaced {
-            diagnostics.push(Warning::RestoreHasNoEffect { cluster_data_is_lost }.into());
+            diagnostics.push(warnings::restore_ignored(cluster_data_is_lost));
         }
         return RestorePlan::default();
     }
@@ -148,7 +148,7 @@ fn plan_for_existing_cluster(
         .cluster_observations
         .no_server_has_data();
     if !has_no_data {
-        diagnostics.push(ClusterRefusal::RestoreChangedAfterBootstrap.into());
+        diagnostics.push(refusals::cluster_restore_changed());
     }
     RestorePlan { snapshot: None, replaces_cluster: has_no_data }
 }

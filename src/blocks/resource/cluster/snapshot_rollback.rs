@@ -6,9 +6,9 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::recovery::{self, PlannedRecovery, RecoverySource};
-use super::refusals::ClusterRefusal;
+use super::refusals;
 use super::restore_plan;
-use super::warnings::Warning;
+use super::warnings;
 use crate::backend::etcd::cluster::snapshot_rollback::SnapshotRollbackBackend;
 use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
 use crate::config::model::cluster::ClusterModel;
@@ -58,7 +58,7 @@ pub(super) async fn plan_rollback(
             Some(PlannedRecovery {
                 source: RecoverySource::SnapshotFile(file), servers_declared_lost: lost, ..
             }) if stores.is_config_known_for(&file) => (file, lost),
-            _ => return Err(ClusterRefusal::RollbackValuesUnknown.into()),
+            _ => return Err(refusals::rollback_unknown()),
         };
     let snapshot = stores.fetch_decrypt_and_verify(&file).await;
     let info = snapshot.map_err(|error| unusable_snapshot_error(&error.to_string()))?.snapshot_info;
@@ -66,19 +66,14 @@ pub(super) async fn plan_rollback(
 
     let is_continued = connections.cluster_session(current_token).cluster_observations.is_rolling_back();
     let headline = if is_continued {
-        Warning::RollbackContinues
+        warnings::rollback_continues()
     } else {
-        Warning::RollbackPlanned {
-            cluster,
-            snapshot_file: &file,
-            snapshot_time_phrase: describe_snapshot_time(&file),
-            snapshot_revision: info.revision,
-        }
+        warnings::rollback_planned(cluster, &file, describe_snapshot_time(&file), info.revision)
     };
-    let mut warnings = Diagnostics::from(Diagnostic::from(headline));
+    let mut warnings = Diagnostics::from(headline);
     warnings.append(restore_plan::snapshot_warnings(cluster, &file, &info));
     if !info.is_auth_enabled && !is_continued && Box::pin(is_auth_enabled(connections, prior)).await == Some(true) {
-        warnings.push(Warning::RollbackDisablesAuth.into());
+        warnings.push(warnings::rollback_disables_auth());
     }
     warnings.extend(old_quorum_warning(cluster, prior, planned, &lost));
 
@@ -95,10 +90,10 @@ pub(super) async fn plan_rollback(
 fn check_acknowledgement(text: &str, cluster: &str, current_token: &str) -> Result<(), Diagnostic> {
     match token_in_rollback_acknowledgement(text, cluster) {
         Some(token) if token == current_token => Ok(()),
-        Some(acknowledged_token) => Err(Warning::RollbackHasNoEffect { acknowledged_token, current_token }.into()),
+        Some(acknowledged_token) => Err(warnings::rollback_inert(acknowledged_token, current_token)),
         None => {
             let required_phrase = &required_rollback_acknowledgement(cluster, current_token);
-            Err(ClusterRefusal::RollbackLossNotAccepted { required_phrase }.into())
+            Err(refusals::rollback_loss_not_accepted(required_phrase))
         }
     }
 }
@@ -118,7 +113,7 @@ fn old_quorum_warning(cluster: &str, prior: &Value, planned: &Value, lost: &BTre
         return None;
     }
     let lost_servers = (lost.len() >= quorum_size).then(|| lost.iter().map(String::as_str).collect());
-    Some(Warning::OldMachinesMayFormQuorum { cluster, lost_servers }.into())
+    Some(warnings::recovery_leaves_quorum(cluster, lost_servers))
 }
 
 /// Whether the running cluster has authentication enabled. `None` if it has no quorum to say so.

@@ -1,6 +1,6 @@
 //! The attributes `agent_token` and `agent_token_id`.
 
-use super::warnings::Warning;
+use super::warnings;
 use crate::config::model::random::random_hex_token;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::plugin::diagnostics::Diagnostic;
@@ -25,13 +25,13 @@ pub(super) fn plan_token_id(prior: &Value, planned: &mut Value) -> Option<Diagno
     let (id, warning) = if prior_token == planned_token {
         (prior.get(K3S_CLUSTER.agent_token_id()).clone(), None)
     } else if planned_token.is_null() {
-        (Value::Null, Some(Warning::AgentTokenRemoved))
+        (Value::Null, Some(warnings::k3s_agent_token_removed()))
     } else {
         let cluster_is_new = prior.is_null();
-        (Value::Unknown, Some(Warning::AgentTokenSet { cluster_is_new }))
+        (Value::Unknown, Some(warnings::k3s_agent_token_set(cluster_is_new)))
     };
     planned.set(K3S_CLUSTER.agent_token_id(), id);
-    warning.map(Diagnostic::from)
+    warning
 }
 
 /// Generates `agent_token_id` if the plan left it unknown. The ID is random, since a digest would let a reader of a

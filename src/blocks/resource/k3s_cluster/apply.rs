@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::etcd_member_checks::check_no_voter_is_missing_from_state;
 use super::member_addresses::{kept_address_warnings, resolve_final_member_addresses};
-use super::warnings::Warning;
+use super::warnings;
 use super::{
     K3sClusterResource, agent_token, decode_cluster, diagnostics, nft_rule_digests, server_removal,
     set_computed_attributes,
@@ -160,10 +160,7 @@ fn set_applied_rules(state: &mut Value, planned: &Value, backend: &K3sClusterBac
     let planned_digests = planned.get(K3S_CLUSTER.rules());
     let digests = nft_rule_digests::applied_digests(planned_digests, backend.desired_cluster, &servers_without_rules);
     state.set(K3S_CLUSTER.rules(), digests);
-    servers_without_rules
-        .iter()
-        .map(|(server, reason)| Warning::NoNftablesRulesForPods { server, reason }.into())
-        .collect()
+    servers_without_rules.iter().map(|(server, reason)| warnings::k3s_no_rules_for_pods(server, reason)).collect()
 }
 
 fn is_cleaned_up(outcome: &Outcome, server: &str) -> bool {

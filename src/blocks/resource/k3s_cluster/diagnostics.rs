@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::refusals::K3sClusterRefusal;
+use super::refusals;
 use super::server_removal;
-use super::warnings::Warning;
+use super::warnings;
 use crate::backend::k3s::cluster::cleanup::ServiceUsingAddressTranslation;
 use crate::backend::k3s::cluster::reconcile::FailedPreWriteCheck;
 use crate::backend::k3s::service_units;
@@ -63,7 +63,7 @@ pub(super) fn reconcile_errors(
                 translation_still_in_use_error(service).into()
             }
             Some(FailedPreWriteCheck::MemberAddressesFirewalled(blocked_addresses_by_server)) => {
-                Diagnostic::from(K3sClusterRefusal::MemberAddressesFirewalled { blocked_addresses_by_server }).into()
+                refusals::k3s_pool_blocked(blocked_addresses_by_server).into()
             }
             Some(FailedPreWriteCheck::SshLinksDown(failed_links)) => {
                 ssh_links_down_error(&failed_links).into_iter().collect()
@@ -90,7 +90,7 @@ pub(super) fn per_server_diagnostics<S>(
     .collect();
     for (server, failure) in &outcome.unreachable_servers {
         let reason = &failure.message;
-        diagnostics.push(Warning::AddressTranslationNotWritten { server, reason }.into());
+        diagnostics.push(warnings::server_not_written(server, reason));
     }
 
     for (name, failure) in &outcome.write_failures_by_server {
@@ -154,8 +154,7 @@ fn old_members_not_removed_error(readdressed_servers: &BTreeSet<String>, error: 
 }
 
 pub(super) fn translation_still_in_use_error(usage: ServiceUsingAddressTranslation) -> Diagnostic {
-    K3sClusterRefusal::ServiceStillUsesAddressTranslation { service: &usage.service, servers: usage.running_on_servers }
-        .into()
+    refusals::k3s_service_running(&usage.service, usage.running_on_servers)
 }
 
 fn ssh_links_down_error(failed_links: &[FailedSshLink]) -> Option<Diagnostic> {

@@ -4,7 +4,7 @@ use super::server_removal;
 use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::backend::k3s::cluster::cleanup::PriorK3sCluster;
 use crate::backend::k3s::etcd_client::borrow_client_certificate;
-use crate::blocks::ownership::outdated_state::OutdatedStateRefusal;
+use crate::blocks::ownership::outdated_state::older_state_voters;
 use crate::fleet::members::absent_members::{AbsentMembers, observe_absent_members};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::servers::connections::Connections;
@@ -52,5 +52,5 @@ pub(super) async fn check_no_voter_is_missing_from_state(
             && !member.peer_urls.iter().any(|url| planned_urls.contains_key(url))
     });
     let names: Vec<String> = unknown_voters.map(|member| member.name.clone()).collect();
-    (!names.is_empty()).then(|| OutdatedStateRefusal::VotersNotInState(names).into_diagnostic(&planned.cluster.name))
+    (!names.is_empty()).then(|| older_state_voters(&planned.cluster.name, &names))
 }

@@ -1,6 +1,6 @@
 //! Refuses to replace a lost cluster by one with a random token: the snapshots open only with the token in the state.
 
-use super::refusals::K3sClusterRefusal;
+use super::refusals;
 use crate::blocks::ownership::rebootstrap_protection::{K3S_RESOURCE_TYPES, to_planned_cluster};
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::fleet::servers::connections::Connections;
@@ -27,7 +27,7 @@ pub(super) fn check_create(connections: &Connections, config: &Value) -> Option<
     let lost_id = connections.with_planned_clusters(RESOURCE_TYPE, |clusters| {
         clusters.record_random_token_and_find_lost(to_planned_cluster(config))
     })??;
-    Some(K3sClusterRefusal::TokenWouldBeLost { lost_id: &lost_id }.into())
+    Some(refusals::k3s_token_would_be_lost(&lost_id))
 }
 
 /// Terraform may plan a successor at another address before it refreshes the lost cluster.
@@ -35,5 +35,5 @@ pub(super) fn check_delete(connections: &Connections, prior: &Value) -> Option<D
     let lost_id = prior.known(K3S_CLUSTER.id())?;
     let is_discarded =
         connections.with_planned_clusters(RESOURCE_TYPE, |clusters| clusters.discards_token_of(lost_id))?;
-    is_discarded.then(|| K3sClusterRefusal::TokenWouldBeLost { lost_id }.into())
+    is_discarded.then(|| refusals::k3s_token_would_be_lost(lost_id))
 }

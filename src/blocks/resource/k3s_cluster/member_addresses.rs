@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::decode_cluster;
-use super::refusals::K3sClusterRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::member_addresses::{MemberPresence, retained_member_addresses};
@@ -108,8 +108,7 @@ pub(super) async fn resolve_final_member_addresses(
 pub(super) fn kept_address_warnings(old_cluster: &DecodedK3sCluster, new_cluster: &DecodedK3sCluster) -> Diagnostics {
     let warnings = old_cluster.topology.servers().iter().filter_map(|(name, old_server)| {
         let address = new_cluster.member_address_translation.as_ref()?.virtual_member_address(name)?;
-        (old_server.private_address == address)
-            .then(|| Warning::OldPrivateAddressKept { server: name.as_str(), address }.into())
+        (old_server.private_address == address).then(|| warnings::k3s_old_address_kept(name.as_str(), address))
     });
     warnings.collect()
 }
@@ -129,8 +128,5 @@ fn private_address_clash_error(
 
     let holder = holder.as_str();
     let name = name.as_str();
-    Some(
-        K3sClusterRefusal::PrivateAddressIsMemberAddress { server: name, server_with_member_address: holder, address }
-            .into(),
-    )
+    Some(refusals::k3s_address_taken(name, holder, address))
 }

@@ -1,8 +1,8 @@
 //! The plan of a k3s cluster.
 
 use super::bootstrap_status::plan_depends_on_bootstrap;
-use super::refusals::K3sClusterRefusal;
-use super::warnings::Warning;
+use super::refusals as k3s_cluster_refusals;
+use super::warnings;
 use super::{
     K3sClusterResource, agent_token, decode_cluster, decode_model, etcd_member_checks, member_addresses,
     nft_rule_digests, option_defaults, refusals, server_removal, set_computed_attributes,
@@ -45,7 +45,7 @@ impl K3sClusterResource {
         for attribute in changed_identity_attributes(prior, &planned) {
             requires_replace.push(attribute.to_path());
             if may_be_bootstrapped && planned.get(attribute).is_wholly_known() {
-                diagnostics.push(K3sClusterRefusal::ClusterIdentityChanged { attribute }.into());
+                diagnostics.push(k3s_cluster_refusals::cluster_identity_changed(attribute));
             }
         }
         if may_be_bootstrapped {
@@ -158,7 +158,7 @@ fn topology_warnings(decoded: &DecodedK3sCluster) -> Diagnostics {
     }
     let voters = decoded.cluster.servers.len();
     if decoded.member_address_translation.is_some() && voters.is_multiple_of(2) {
-        warnings.push(Warning::EvenServerCount { voters }.into());
+        warnings.push(warnings::even_servers(voters));
     }
     warnings
 }

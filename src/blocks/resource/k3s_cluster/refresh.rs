@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::warnings::Warning;
+use super::warnings;
 use super::{K3sClusterResource, OBSERVE_CONNECT_TIMEOUT, decode_cluster, lost_token, nft_rule_digests};
 use crate::backend::k3s::cluster::DecodedK3sCluster;
 use crate::backend::k3s::observe::{self, K3sServerObservation};
@@ -13,11 +13,11 @@ use crate::config::model::bootstrap_phase::phase_from_state;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::core::membership::k3s::DatastoreState;
 use crate::etcd::reconnect;
-use crate::fleet::members::warnings::MemberWarning;
+use crate::fleet::members::warnings as member_warnings;
 use crate::fleet::servers::parallel::{ResultsByServer, run_on_each_server};
 use crate::fleet::servers::unreachable::{self, UnobservedServer};
 use crate::fleet::ssh_links;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 impl K3sClusterResource {
@@ -41,7 +41,7 @@ impl K3sClusterResource {
         for (name, outcome) in &observations {
             match outcome {
                 Ok(observation) => {
-                    diagnostics.extend(decoded.firewalld_warning(name, observation).map(Diagnostic::from));
+                    diagnostics.extend(decoded.firewalld_warning(name, observation));
                     let digest = match decoded.member_address_translation {
                         Some(_) => Some(member_rules_digest(decoded, name, observation, &mut diagnostics)),
                         None => pod_rules_digest(decoded, name, observation, &mut diagnostics),
@@ -122,7 +122,7 @@ fn member_rules_digest(
     if observation.member_address_is_firewalled
         && let Some(address) = decoded.virtual_member_address(server)
     {
-        diagnostics.push(Warning::MemberAddressFirewalled { server, address }.into());
+        diagnostics.push(warnings::k3s_address_blocked(server, address));
     }
 
     let mut drift_warnings = ssh_links::stopped_link_and_key_rotation_warnings(
@@ -133,20 +133,17 @@ fn member_rules_digest(
     let service = decoded.desired_reconnect_service();
     let unit = reconnect::unit_name(&service.unit_instance_name);
     if service.drift(&observation.reconnect_service_state).is_some() {
-        drift_warnings.push(Warning::ReconnectServiceDrift { server, unit }.into());
+        drift_warnings.push(warnings::k3s_reconnect_drift(server, unit));
     } else if let Some(reconnect_service_failure) =
         service.failure_that_apply_cannot_fix(&observation.reconnect_service_state)
     {
         let distribution = Distribution::K3s;
-        diagnostics.push(
-            MemberWarning::SilentConnectionsNotClosed {
-                server,
-                reconnect_unit_name: unit,
-                reconnect_service_failure,
-                distribution,
-            }
-            .into(),
-        );
+        diagnostics.push(member_warnings::silent_connections_not_closed(
+            server,
+            unit,
+            reconnect_service_failure,
+            distribution,
+        ));
     }
 
     if !drift_warnings.is_empty() {
@@ -169,7 +166,7 @@ fn pod_rules_digest(
         return active_rules.map(nft_rule_digests::short_rules_digest);
     }
     if let Some(reason) = &observation.nftables_problem {
-        diagnostics.push(Warning::NoNftablesRulesForPods { server, reason }.into());
+        diagnostics.push(warnings::k3s_no_rules_for_pods(server, reason));
         return Some(nft_rule_digests::NFTABLES_UNAVAILABLE_MARKER.to_owned());
     }
     Some(nft_rule_digests::short_rules_digest(active_rules.unwrap_or_default()))

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::decode_cluster;
-use super::refusals::K3sClusterRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use crate::backend::k3s::cluster::cleanup::{PriorK3sCluster, server_locations_and_machines};
 use crate::backend::k3s::observe::observe;
 use crate::backend::k3s::service_units;
@@ -21,7 +21,7 @@ use crate::core::reconcile::cleanup::{CleanupOutcome, CleanupReport, CleanupSkip
 use crate::fleet::members::removal_outcome::failed_disk_error;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
-use crate::fleet::servers::warnings::ServerFaultWarning;
+use crate::fleet::servers::warnings as server_fault_warnings;
 use crate::fleet::servers::{machine_identity, mounts};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -92,7 +92,7 @@ pub(super) fn cleanup_diagnostics(cluster: &K3sClusterModel, cleanups: &[(String
         CleanupOutcome::Unreachable(reason) => vec![not_cleaned_up_warning(cluster, name, reason)],
         CleanupOutcome::DiskFailed(error) => vec![failed_disk_error(name, error)],
         CleanupOutcome::LeftOnFailedDisk(error) => {
-            vec![ServerFaultWarning::ServerLeftOnFailedDisk { server: name, error }.into()]
+            vec![server_fault_warnings::server_left_on_failed_disk(name, error)]
         }
         CleanupOutcome::Failed(reason) => {
             vec![server_error(name, format!("Server {name} could not be cleaned up"), reason.clone())]
@@ -105,7 +105,7 @@ pub(super) fn cleanup_diagnostics(cluster: &K3sClusterModel, cleanups: &[(String
 fn cleanup_report_diagnostics(server: &str, report: &CleanupReport) -> Vec<Diagnostic> {
     let mut diagnostics = Vec::new();
     if report.blocked_by_running_member {
-        diagnostics.push(K3sClusterRefusal::RemovedServerStillInUse { server }.into());
+        diagnostics.push(refusals::server_still_in_use(server));
     }
     if let Some(detail) = mounts::blocking_mounts_message(server, &report.blocking_mounts, "k3s is stopped there.") {
         let summary = format!("Server {server} could not be cleaned up");
@@ -115,13 +115,13 @@ fn cleanup_report_diagnostics(server: &str, report: &CleanupReport) -> Vec<Diagn
         report.unmounted_data_mount_point.as_ref().map(|mount_point| mounts::unmounted_disk_error(server, mount_point)),
     );
     if report.blocking_member_data_dir.is_some() {
-        diagnostics.push(K3sClusterRefusal::RemovedServerStillHoldsData { server }.into());
+        diagnostics.push(refusals::server_still_holds_data(server));
     }
     if let Some(path) = &report.preserved_data_path {
-        diagnostics.push(Warning::K3sDataKeptOnServer { server, path }.into());
+        diagnostics.push(warnings::data_kept(server, path));
     }
     if let Some(other_cluster_id) = &report.other_cluster_token {
-        diagnostics.push(Warning::ServerOfAnotherCluster { server, other_cluster_id }.into());
+        diagnostics.push(warnings::server_of_another_cluster(server, other_cluster_id));
     }
     diagnostics
 }
@@ -141,7 +141,7 @@ fn cleanup_skipped_error(name: &str, reason: &CleanupSkipReason) -> Diagnostic {
 
 fn not_cleaned_up_warning(cluster: &K3sClusterModel, server: &str, reason: &str) -> Diagnostic {
     let cleanup_command = service_units::manual_cleanup_command(&cluster.name);
-    Warning::ServerNotCleanedUp { server, cleanup_command, reason }.into()
+    warnings::server_not_cleared(server, cleanup_command, reason)
 }
 
 #[cfg(test)]

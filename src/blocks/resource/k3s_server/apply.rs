@@ -1,7 +1,7 @@
 //! The create or update of a k3s server.
 
 use super::state::state_after_apply;
-use super::warnings::Warning;
+use super::warnings;
 use super::{DecodedK3sServer, K3sServerResource, decode_server, diagnostics, plan, state};
 use crate::backend::k3s::server::apply_context::{K3sServerApplyContext, K3sServerApplyOutcome};
 use crate::backend::k3s::server::config_files::K3sServerModel;
@@ -12,7 +12,7 @@ use crate::blocks::ownership::{change_order_refusals, cluster_shrink_warnings};
 use crate::config::schema::download_password;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::reconcile::deadline::{Deadline, TimeLimit};
-use crate::fleet::members::warnings::MemberWarning;
+use crate::fleet::members::warnings as member_warnings;
 use crate::host::Secret;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -83,7 +83,7 @@ impl K3sServerResource {
             && let Some(state) = state::state_if_update_can_be_postponed(&request.prior_state, &request.planned_state)
         {
             let error = error.to_string();
-            let warning = Warning::UpdatePostponed { server, error }.into();
+            let warning = warnings::member_not_changed(server, error);
             return ApplyResponse {
                 state,
                 diagnostics: request.postponed_change_warning(cluster.id(), server, warning),
@@ -120,7 +120,7 @@ fn success_response(
     let mut diagnostics = Diagnostics::new();
     let servers = &outcome.servers_with_unverified_connections;
     if !servers.is_empty() {
-        diagnostics.push(MemberWarning::PeerConnectionsNotVerified { servers }.into());
+        diagnostics.push(member_warnings::connections_not_verified(servers));
     }
     ApplyResponse {
         state: state_after_apply(request.planned_state.clone(), decoded, outcome),

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::DecodedK3sServer;
-use super::refusals::K3sServerRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use crate::backend::k3s::server::config_files::parse_cluster_wide_options;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_SERVER;
@@ -68,8 +68,8 @@ fn compare_cluster_wide_options(
         .into_iter()
         .flatten()
     {
-        let refusal = K3sServerRefusal::ImmutableOptionChanged { server, difference: &difference };
-        diagnostics.push(Diagnostic::from(refusal).at(path_of(&difference)));
+        let refusal = refusals::k3s_fixed_option_changed(server, &difference);
+        diagnostics.push(refusal.at(path_of(&difference)));
     }
     if let Some((other_server, differences)) = options_by_server
         .iter()
@@ -77,8 +77,8 @@ fn compare_cluster_wide_options(
         .find(|(_, differences)| !differences.is_empty())
     {
         for difference in differences {
-            let refusal = K3sServerRefusal::ClusterWideOptionsDiffer { server, other_server, difference: &difference };
-            diagnostics.push(Diagnostic::from(refusal).at(path_of(&difference)));
+            let refusal = refusals::k3s_options_differ(server, other_server, &difference);
+            diagnostics.push(refusal.at(path_of(&difference)));
         }
     }
 
@@ -86,21 +86,20 @@ fn compare_cluster_wide_options(
         prior_options.map(|prior_options| planned_options.differences(prior_options)).into_iter().flatten()
     {
         let warning = match difference.option {
-            "flannel-backend" => Warning::FlannelBackendChanged { server, difference: &difference },
+            "flannel-backend" => warnings::flannel_backend_changed(server, &difference),
             "secrets-encryption" if difference.own_value == "false" => {
-                Warning::SecretsEncryptionDisabled { server, difference: &difference }
+                warnings::secrets_encryption_disabled(server, &difference)
             }
             _ => continue,
         };
-        diagnostics.push(Diagnostic::from(warning).at(path_of(&difference)));
+        diagnostics.push(warning.at(path_of(&difference)));
     }
 
     let is_unencrypted = |options: &ClusterWideOptions| {
         options.has_value("flannel-backend", "vxlan") && options.has_value("flannel-external-ip", "true")
     };
     if is_unencrypted(planned_options) && !prior_options.is_some_and(is_unencrypted) {
-        diagnostics
-            .push(Diagnostic::from(Warning::FlannelUnencrypted).at(option_attribute_path(config, "flannel-backend")));
+        diagnostics.push(warnings::flannel_unencrypted().at(option_attribute_path(config, "flannel-backend")));
     }
     diagnostics
 }

@@ -3,7 +3,7 @@
 use super::{K3sServerResource, REFRESH_TIMEOUT, decode_server};
 use crate::backend::k3s::server::declared_files::{DIRECTORY, DRIFT_MARK, FileChanges};
 use crate::backend::k3s::server::install::observe_installation;
-use crate::config::k3s::warnings::K3sWarning;
+use crate::config::k3s::warnings;
 use crate::config::restart_impact::RestartImpact;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::declared_files::FileChange;
@@ -37,12 +37,12 @@ impl K3sServerResource {
         let aside = |name: &&str| format!("{DIRECTORY}/{name}.replaced-<time>");
         let impact = RestartImpact::of_k3s_plan(prior.get(K3S_SERVER.cluster()), planned.get(K3S_SERVER.cluster()));
         let warnings = [
-            names(FileChange::restarts).map(|names| K3sWarning::FilesRestart { server, names, impact }),
-            names(|change| !change.restarts()).map(|names| K3sWarning::FilesWithoutRestart { server, names }),
+            names(FileChange::restarts).map(|names| warnings::k3s_files_restart(server, names, impact)),
+            names(|change| !change.restarts()).map(|names| warnings::k3s_files_without_restart(server, names)),
             names(|change| matches!(change, FileChange::Write { moves_aside: true, .. }))
-                .map(|names| K3sWarning::FileMovedAside { server, paths: names.iter().map(aside).collect() }),
+                .map(|names| warnings::k3s_file_moved_aside(server, names.iter().map(aside).collect())),
         ];
-        warnings.into_iter().flatten().map(|warning| Diagnostic::from(warning).at(K3S_SERVER.server())).collect()
+        warnings.into_iter().flatten().map(|warning| warning.at(K3S_SERVER.server())).collect()
     }
 
     /// A refresh can't do this, since it does not know the names that are newly declared.

@@ -1,7 +1,7 @@
 //! The errors and warnings of a k3s server's create, update and delete.
 
 use super::cluster_wide_options::option_attribute_path;
-use super::warnings::Warning;
+use super::warnings;
 use crate::backend::k3s::server::config_files::K3sServerModel;
 use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::service_units;
@@ -9,7 +9,7 @@ use crate::config::distribution_wording::Distribution;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
 use crate::fleet::servers::mounts;
-use crate::fleet::servers::warnings::ServerFaultWarning;
+use crate::fleet::servers::warnings as server_fault_warnings;
 use crate::plugin::diagnostics::Diagnostic;
 
 pub(super) fn apply_error_diagnostic(server: &K3sServerModel, error: &K3sApplyError) -> Diagnostic {
@@ -49,14 +49,14 @@ pub(super) fn removal_diagnostic(model: &K3sServerModel, outcome: RemovalOutcome
         RemovalOutcome::Removed | RemovalOutcome::LeftRunning | RemovalOutcome::LastMemberStoppedWithDataKept => None,
         RemovalOutcome::ServerUnreachable { error, .. } => {
             let cleanup_command = service_units::manual_cleanup_command(&cluster.name);
-            Some(Warning::FilesLeftOnServer { server, cleanup_command, error }.into())
+            Some(warnings::server_left_behind(server, cleanup_command, error))
         }
-        RemovalOutcome::LeftOnFailedDisk(error) => Some(Diagnostic::from(ServerFaultWarning::MemberLeftOnFailedDisk {
+        RemovalOutcome::LeftOnFailedDisk(error) => Some(server_fault_warnings::member_left_on_failed_disk(
             server,
-            error: &error,
-            cleanup_command: service_units::manual_cleanup_command(&cluster.name),
-            serials_to_revoke: None,
-        })),
+            &error,
+            service_units::manual_cleanup_command(&cluster.name),
+            None,
+        )),
         RemovalOutcome::FileDeletionBlockedByMounts(mounts) => {
             let state = "k3s is stopped there, and has left its cluster. All its files are still there.";
             let detail = mounts::blocking_mounts_message(server, &mounts, state)?;

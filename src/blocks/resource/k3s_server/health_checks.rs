@@ -2,7 +2,7 @@
 
 use time::OffsetDateTime;
 
-use super::warnings::Warning;
+use super::warnings;
 use super::{DecodedK3sServer, ETCD_QUERY_TIMEOUT, K3sServerResource};
 use crate::backend::k3s::etcd_client::{borrow_client_certificate, read_client_certificate};
 use crate::backend::k3s::server::config_files::{K3sServerModel, parse_cluster_wide_options};
@@ -17,7 +17,7 @@ use crate::core::membership::k3s::versions::minor_versions_if_irreversible_upgra
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::health_checks::ClusterHealthChecks;
 use crate::fleet::members::preconnect::FirstRefreshResponses;
-use crate::fleet::members::warnings::MemberWarning;
+use crate::fleet::members::warnings as member_warnings;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -58,7 +58,7 @@ impl K3sServerResource {
         );
         let server = &decoded.server.server;
         if installation.runs_without_wal {
-            diagnostics.push(MemberWarning::MemberRunsWithDeletedWal { server }.into());
+            diagnostics.push(member_warnings::member_wal_deleted(server));
         }
         if installation.is_crash_looping {
             diagnostics.push(checks.crash_loop_warning(host, server).await);
@@ -88,7 +88,7 @@ impl K3sServerResource {
         let K3sServerModel { cluster, server, .. } = &decoded.server;
         let session = self.connections.cluster_session(cluster.id());
         let is_first_report = session.once_per_run.mark_reported_if_first_in_run("no encryption key");
-        is_first_report.then(|| Warning::SecretsNotEncrypted { server }.into())
+        is_first_report.then(|| warnings::secrets_not_encrypted(server))
     }
 }
 
@@ -138,7 +138,7 @@ async fn check_member(
             ServiceState::HasCopyOfOtherMembersData.set_as_service_attribute_of(state);
         }
         let repair_advice = checks.data_repair_advice(server, &damage).await;
-        diagnostics.push(Warning::MemberDataIsDamagedOrCopied { server, repair_advice }.into());
+        diagnostics.push(warnings::member_data_invalid(server, repair_advice));
     }
     diagnostics
 }
@@ -156,13 +156,13 @@ pub(super) fn flannel_needs_restart(
     if installation.is_running() && desired_interface != interfaces.flannel_iface_set_by_provider.as_deref() {
         let options = vec!["flannel-iface".to_owned()];
         let impact = RestartImpact::of_k3s(&decoded.server.cluster);
-        diagnostics.push(Warning::RestartsForDerivedOptions { server, options, impact }.into());
+        diagnostics.push(warnings::k3s_restarts(server, options, impact));
         return true;
     }
     if desired_interface.is_none()
         && let Some(interface) = flannel::needed_flannel_iface(&decoded.server, configuration, interfaces)
     {
-        diagnostics.push(Warning::FlannelOnPublicInterface { server, interface }.into());
+        diagnostics.push(warnings::flannel_on_public_interface(server, interface));
     }
     false
 }
@@ -179,10 +179,10 @@ pub(super) fn certificate_expiry_warning(
     let server = &decoded.server.server;
     let expiry_date = OffsetDateTime::from_unix_timestamp(certificates.earliest_expiry).ok()?.date();
     Some(if certificates.restart_did_not_renew && !installation.restart_pending {
-        Warning::CertificatesNotRenewed { server, expiry_date }.into()
+        warnings::k3s_certificates_not_renewed(server, expiry_date)
     } else {
         let impact = RestartImpact::of_k3s(&decoded.server.cluster);
-        Warning::CertificatesExpireSoon { server, expiry_date, impact }.into()
+        warnings::k3s_certificates_expire(server, expiry_date, impact)
     })
 }
 
@@ -190,7 +190,7 @@ pub(super) fn certificate_expiry_warning(
 fn writable_binary_warning(decoded: &DecodedK3sServer, installation: &ObservedK3sInstallation) -> Option<Diagnostic> {
     let writable_path = installation.binary_path_writable_by_non_root.as_ref()?;
     let server = &decoded.server.server;
-    Some(Warning::BinaryWritableByOthers { server, writable_path }.into())
+    Some(warnings::program_writable(server, writable_path))
 }
 
 /// The warning that the k3s binary on the server was replaced outside of Terraform.
@@ -198,7 +198,7 @@ pub(super) fn replaced_binary_warning(server: &K3sServerModel) -> Diagnostic {
     let name = &server.server;
     let binary = server.binary.as_deref().unwrap_or("k3s");
     let is_preinstalled = server.install.as_ref().is_some_and(|install| install.host_path.is_some());
-    Warning::BinaryReplacedOutsideTerraform { server: name, binary, is_preinstalled }.into()
+    warnings::program_replaced(name, binary, is_preinstalled)
 }
 
 /// A warning if the change from the version `from` to `to` upgrades k3s to another minor version, which can't be
@@ -206,5 +206,5 @@ pub(super) fn replaced_binary_warning(server: &K3sServerModel) -> Diagnostic {
 pub(super) fn irreversible_upgrade_warning(planned: &Value, from: &str, to: &str) -> Option<Diagnostic> {
     let (old_version, new_version) = minor_versions_if_irreversible_upgrade(from, to)?;
     let cluster = planned.known(K3S_SERVER.cluster().name()).unwrap_or_default();
-    Some(Warning::IrreversibleUpgrade { cluster, old_version, new_version }.into())
+    Some(warnings::upgrade_irreversible(cluster, old_version, new_version))
 }

@@ -6,7 +6,6 @@ use crate::backend::k3s::server::config_files;
 use crate::blocks::import::k3s::read_cluster;
 use crate::blocks::import::{import_error_with_code, import_id, member_import_response};
 use crate::config::declare::object;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::k3s::{INSTALL, K3S_CLUSTER, K3S_SERVER};
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::plugin::block::{ImportRequest, ImportResponse};
@@ -28,7 +27,7 @@ impl K3sServerResource {
         let (Some(options), Some(binary)) = (server.k3s_options_yaml, server.binary_path) else {
             let subject = format!("k3s on server {}", target.member_server_name);
             return Err(import_error_with_code(
-                RefusalCode::ImportMemberUnusable,
+                "import-member-unusable",
                 &subject,
                 "The configuration or the binary of k3s is missing on the server. Run `terraform apply` without an import to install them.",
             ));

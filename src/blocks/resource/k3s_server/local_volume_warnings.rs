@@ -1,6 +1,6 @@
 //! The plan's warning that a delete also removes the server's local volumes.
 
-use super::warnings::Warning;
+use super::warnings;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::fleet::terraform_command::has_replace_option_for_k3s_server;
@@ -14,8 +14,7 @@ fn server_name_if_destroy_deletes_data(state: &Value) -> Option<&str> {
 }
 
 pub(super) fn volume_loss_warning_for_delete(prior: &Value) -> Diagnostics {
-    let warning =
-        server_name_if_destroy_deletes_data(prior).map(|server| Warning::LocalVolumesWillBeDeleted { server }.into());
+    let warning = server_name_if_destroy_deletes_data(prior).map(warnings::k3s_volumes_deleted);
     warning.into_iter().collect()
 }
 

@@ -1,7 +1,7 @@
 //! The planned values of a k3s server, and the restarts that they cause.
 
-use super::refusals::K3sServerRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use super::{DecodedK3sServer, decode_server};
 use crate::backend::k3s::server::apply_context::PlannedRestart;
 use crate::backend::k3s::server::{binary, config_files, install};
@@ -180,7 +180,7 @@ pub(super) fn dual_stack_error(prior: Option<&DecodedK3sServer>, planned: &Decod
         let ranges = option_value(planned, option).filter(|ranges| ranges.contains('.') && ranges.contains(':'));
         ranges.is_some() && prior.is_none_or(|prior| option_value(prior, option) != ranges)
     })?;
-    Some(K3sServerRefusal::DualStackUnsupported { option }.into())
+    Some(refusals::k3s_dual_stack(option))
 }
 
 /// A warning if k3s restarts for options that the provider derives from the cluster, and that the user has not changed
@@ -206,5 +206,5 @@ pub(super) fn derived_options_restart_warning(
         options.push(token_option);
     }
     let server = &decoded.server.server;
-    (!options.is_empty()).then(|| Warning::RestartsForDerivedOptions { server, options, impact }.into())
+    (!options.is_empty()).then(|| warnings::k3s_restarts(server, options, impact))
 }

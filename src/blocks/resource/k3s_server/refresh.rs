@@ -1,7 +1,7 @@
 //! The refresh of a k3s server.
 
 use super::state::write_observed_attributes;
-use super::warnings::Warning;
+use super::warnings;
 use super::{
     DecodedK3sServer, K3sServerResource, REFRESH_TIMEOUT, declared_files, decode_server, drift, health_checks,
 };
@@ -14,7 +14,7 @@ use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::tokens;
 use crate::core::membership::terraform::object_id::is_superseded_by_newer_object;
 use crate::fleet::servers::{clock_skew, unreachable};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 impl K3sServerResource {
@@ -53,7 +53,7 @@ impl K3sServerResource {
             Ok(installation) => installation,
             Err(error) => {
                 let error = error.to_string();
-                let warning = Diagnostic::from(Warning::MemberNotObserved { server: name, error });
+                let warning = warnings::member_not_observed(name, error);
                 return (state, warning.into());
             }
         };
@@ -99,7 +99,7 @@ impl K3sServerResource {
         if token_was_rotated {
             let session = self.connections.cluster_session(cluster.id());
             if session.once_per_run.mark_reported_if_first_in_run("rotated token") {
-                diagnostics.push(Warning::TokenRotated.into());
+                diagnostics.push(warnings::token_rotated());
             }
         }
 

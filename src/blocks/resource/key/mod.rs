@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity, private_state_for_record};
-use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::warnings;
 use crate::blocks::keys_and_auth::{
     ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, TargetCluster, delete_or_forget, import,
     is_owned_by_newer_terraform_object, plan_destroy, plan_id_and_replacement, prefix_records, refresh_response,
@@ -91,8 +91,7 @@ impl KeyResource {
         let configured = value::write_only_value(config).or_else(|| value::non_secret_value(config))?;
         let read = async |api: MemberApi| Ok(api.get_key_entry(key, LATEST_REVISION, REFRESH_TIMEOUT).await?);
         let entry = TargetCluster::from_block(&self.connections, prior).ok()?.read_for_refresh(read).await.ok()??;
-        (entry.value != Some(configured))
-            .then(|| Diagnostic::from(AccessWarning::ImportedKeyDiffers { key }).at(KEY.key()))
+        (entry.value != Some(configured)).then(|| warnings::access_imported_key_differs(key).at(KEY.key()))
     }
 
     async fn create_or_update(&self, request: ApplyRequest) -> ApplyResponse {

@@ -7,7 +7,7 @@ use super::ordinary::OrdinaryWrite;
 use super::{MAX_WRITE_ATTEMPTS, key_name, value};
 use crate::blocks::keys_and_auth::create_or_update::{ApplyReason, cluster_data_was_replaced};
 use crate::blocks::keys_and_auth::ownership_claims::EntityOwnershipClaim;
-use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::warnings;
 use crate::blocks::keys_and_auth::{ABSENT_REVISION, AccessError, REFRESH_TIMEOUT, TargetCluster, prefix_records};
 use crate::config::model::private_state::PrivateState;
 use crate::config::schema::access::KEY;
@@ -179,23 +179,23 @@ fn warnings(
     desired_value: Option<&[u8]>,
 ) -> Diagnostics {
     let mut warnings = Diagnostics::new();
-    let mut warn = |warning: AccessWarning<'_>| warnings.push(Diagnostic::from(warning).at(KEY.key()));
+    let mut warn = |warning: Diagnostic| warnings.push(warning.at(KEY.key()));
     let writes_value = step == KeyStep::WriteValueAndOwnerRecord;
     if writes_value && desired_value.is_none() {
-        warn(AccessWarning::KeyNotWritten { key });
+        warn(warnings::access_key_not_written(key));
     }
     if !writes_value
         && observed.value == ObservedKeyValue::DifferentValue
         && reason != KeyWriteReason::RecordedOwnerDiffers
     {
-        warn(AccessWarning::KeyValueDiffers { key });
+        warn(warnings::access_key_differs(key));
     }
     if observed.owner == Owner::OtherTerraformObject
         && observed.record_revision.is_some()
         && observed.value != ObservedKeyValue::Missing
         && reason != KeyWriteReason::ClusterDataReplaced
     {
-        warn(AccessWarning::KeyTakenFromOtherResource { key });
+        warn(warnings::access_key_taken(key));
     }
     warnings
 }

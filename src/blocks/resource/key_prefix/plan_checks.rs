@@ -3,7 +3,7 @@
 use super::{prefix_of, values};
 use crate::blocks::keys_and_auth::error_diagnostic;
 use crate::blocks::keys_and_auth::regrouping::deletable_other_keys;
-use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::warnings;
 use crate::config::schema::access::KEY_PREFIX;
 use crate::core::access::AccessRefusal;
 use crate::plugin::block::PlanRequest;
@@ -42,6 +42,6 @@ pub(super) fn warn_of_neighbors(PlanRequest { prior, planned, .. }: &PlanRequest
         .into_iter()
         .filter(|key| !key.starts_with(&directory) && !configured.contains_key(key))
         .collect();
-    let warning = AccessWarning::PrefixDeletesNeighbors { prefix, keys: &keys };
-    (!keys.is_empty()).then(|| Diagnostic::from(warning).at(KEY_PREFIX.prefix()))
+    let warning = warnings::access_prefix_deletes_neighbors(prefix, &keys);
+    (!keys.is_empty()).then(|| warning.at(KEY_PREFIX.prefix()))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{prefix_of, read_keys, values};
-use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::warnings;
 use crate::blocks::keys_and_auth::{AccessError, REFRESH_TIMEOUT, prefix_records};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::KEY_PREFIX;
@@ -42,7 +42,7 @@ pub(super) async fn refresh(
     let recorded_keys = record.into_iter().flat_map(|record| record.keys.iter().cloned());
     let (keys_in_prefix, strays): (Vec<String>, Vec<String>) = recorded_keys.partition(|key| key.starts_with(prefix));
     if !strays.is_empty() {
-        warnings.push(AccessWarning::PrefixHasStrays { prefix, keys: &strays }.into());
+        warnings.push(warnings::access_prefix_has_strays(prefix, &strays));
     }
     let own_keys: BTreeSet<String> = values::decode(state).into_keys().chain(keys_in_prefix).collect();
     // The value of an `etcd_key` may be a secret.
@@ -97,6 +97,6 @@ async fn other_names(
         let Some(rest) = page.rest else { return Ok(names) };
         range = rest;
     }
-    warnings.push(AccessWarning::PrefixPartlySearched { prefix, limit: MAX_PAGES * usize::from(PAGE_KEYS) }.into());
+    warnings.push(warnings::access_prefix_partly_searched(prefix, MAX_PAGES * usize::from(PAGE_KEYS)));
     Ok(names)
 }

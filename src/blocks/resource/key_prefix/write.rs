@@ -5,7 +5,7 @@ use crate::blocks::keys_and_auth::create_or_update::cluster_data_was_replaced;
 use crate::blocks::keys_and_auth::ownership_claims::record_directory;
 use crate::blocks::keys_and_auth::prefix_records::{self, Contents, KIND};
 use crate::blocks::keys_and_auth::regrouping::deletable_other_keys;
-use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::warnings;
 use crate::blocks::keys_and_auth::{AccessError, REFRESH_TIMEOUT};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::access::KEY_PREFIX;
@@ -18,7 +18,7 @@ use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::etcd::api::MemberApi;
 use crate::etcd::api::keys::Transaction;
 use crate::plugin::block::ApplyRequest;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 /// How often the keys are read again, if concurrent writers make a transaction fail.
@@ -251,11 +251,11 @@ impl<'a> Writer<'a> {
         // With `create_before_destroy`, the successor has the keys.
         let is_superseded = self.plan.operation == Operation::Delete && claim.sources.is_empty();
         let warnings = [
-            claim.rival().map(|_| AccessWarning::PrefixTaken { prefix }),
-            (!differing.is_empty()).then_some(AccessWarning::PrefixDiffers { prefix, keys: differing }),
-            (!spared.is_empty() && !is_superseded).then_some(AccessWarning::KeysSpared { prefix, keys: spared }),
+            claim.rival().map(|_| warnings::access_prefix_taken(prefix)),
+            (!differing.is_empty()).then_some(warnings::access_prefix_differs(prefix, differing)),
+            (!spared.is_empty() && !is_superseded).then_some(warnings::access_keys_spared(prefix, spared)),
         ];
-        let mut warnings: Diagnostics = warnings.into_iter().flatten().map(Diagnostic::from).collect();
+        let mut warnings: Diagnostics = warnings.into_iter().flatten().collect();
         if self.plan.operation == Operation::Adopt {
             for donor in &claim.donors {
                 let keys: Vec<String> =

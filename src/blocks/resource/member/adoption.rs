@@ -5,7 +5,7 @@ pub(crate) mod warnings;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use super::refusals::MemberBlockRefusal;
+use super::refusals;
 use super::{MemberResource, REFRESH_TIMEOUT, drift};
 use crate::backend::etcd::member::derived_settings::METRICS_URLS_OPTION;
 use crate::backend::etcd::member::parts::configuration::client_listen_addresses;
@@ -23,7 +23,6 @@ use crate::fleet::servers::connections::Connections;
 use crate::host::Host;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::{Value, from_value};
-use warnings::Warning;
 
 impl MemberResource {
     /// Chooses the data directory of a member in an adopted cluster, and reports which settings the hand-over would
@@ -105,7 +104,7 @@ fn plan_takeover_from_old_service(
 ) -> Diagnostics {
     let mut findings: Vec<Diagnostic> = Vec::new();
     match observation.data_dir.choose_data_dir_after_adoption(cluster, configured_dir.as_str()) {
-        Err(reason) => findings.push(MemberBlockRefusal::AdoptionDataDirUnusable { server, reason }.into()),
+        Err(reason) => findings.push(refusals::adoption_data_unplaced(server, reason)),
         Ok(data_dir) if configured_dir.is_null() => planned.set(MEMBER.data_dir(), data_dir),
         Ok(_) => {}
     }
@@ -113,9 +112,7 @@ fn plan_takeover_from_old_service(
         .etc_dir_permissions
         .as_ref()
         .and_then(|permissions| permissions.commands_to_fix_permissions(cluster.as_str()));
-    findings.extend(commands.map(|commands| {
-        MemberBlockRefusal::AdoptionEtcDirHasWrongPermissions { server, repair_commands: commands }.into()
-    }));
+    findings.extend(commands.map(|commands| refusals::adoption_folder_unfit(server, commands)));
     findings.extend(check_options_dropped_by_adoption(server, &old_member.config_attribute_options, planned));
     findings.extend(dropped_revocation_lists_error(server, old_member, planned));
     let paths = observation.data_dir.resolved_path_if_has_data.as_deref().zip(planned.known(MEMBER.data_dir()));
@@ -124,7 +121,7 @@ fn plan_takeover_from_old_service(
     let session = connections.cluster_session(planned.known(MEMBER.cluster().token()).unwrap_or(cluster.as_str()));
     steps.retain(|step| session.once_per_run.mark_reported_if_first_in_run(step));
     if !steps.is_empty() {
-        findings.push(Warning::AdoptionNeedsPreparation { server, steps }.into());
+        findings.push(warnings::adoption_first_steps(server, steps));
     }
     let topology = topology_of_cluster_argument(planned, MEMBER.cluster(), &mut Diagnostics::new());
     if let Some((topology, (_, own_server))) =
@@ -159,8 +156,8 @@ fn check_options_dropped_by_adoption(
     match config {
         _ if suggested_config_lines.is_empty() => None,
         Value::Unknown => None,
-        Value::Null => Some(MemberBlockRefusal::AdoptionWouldDropOptions { server, suggested_config_lines }.into()),
-        _ => Some(Warning::AdoptionOptionsLeftOut { server, suggested_config_lines }.into()),
+        Value::Null => Some(refusals::adoption_options_lost(server, suggested_config_lines)),
+        _ => Some(warnings::adoption_options_left_out(server, suggested_config_lines)),
     }
 }
 
@@ -192,10 +189,7 @@ fn check_new_plaintext_listeners(
     }
     if opens_peer_port && everywhere && !topology.has_several_networks() {
         let public_address = server.public_address.as_ref()?.to_string();
-        return Some(
-            MemberBlockRefusal::AdoptionWouldExposePeerPort { server: name, listener: peer_listener, public_address }
-                .into(),
-        );
+        return Some(refusals::adoption_opens_peer_port(name, peer_listener, public_address));
     }
     let client_listener = (server.private_address, server.client_port).into();
     let listeners = [opens_peer_port.then_some(peer_listener), opens_client_port.then_some(client_listener)];
@@ -203,7 +197,7 @@ fn check_new_plaintext_listeners(
     let was_local =
         old_member.listen_client_urls.iter().all(|url| url.ip_address().is_none_or(|address| address.is_loopback()));
     let severity = if opens_client_port && was_local { Severity::Error } else { Severity::Warning };
-    Some(Warning::AdoptionOpensPorts { server: name, listeners, severity }.into())
+    Some(warnings::adoption_opens_ports(name, listeners, severity))
 }
 
 /// A warning about the addresses on which the old service listens for clients, and the adopted member will not.
@@ -219,7 +213,7 @@ fn dropped_client_listeners_warning(old_member: &AdoptableMember, server: &Serve
     let remaining_listeners = new_addresses.iter().map(|address| (*address, server.client_port).into()).collect();
     let server = server.name.as_str();
     (!closed_listeners.is_empty())
-        .then(|| Warning::AdoptionClosesListeners { server, closed_listeners, remaining_listeners }.into())
+        .then(|| warnings::adoption_closes_listeners(server, closed_listeners, remaining_listeners))
 }
 
 /// An error if the old service has certificate revocation lists, and `tls.revoked` is not set. The old lists apply
@@ -229,7 +223,7 @@ fn dropped_revocation_lists_error(server: &str, old_member: &AdoptableMember, pl
     let is_decided = tls.is_unknown() || !tls.get(TLS.revoked()).is_null();
     let revocation_list_files = &old_member.crl_files;
     (!revocation_list_files.is_empty() && !is_decided)
-        .then(|| MemberBlockRefusal::AdoptionWouldDropRevocationLists { server, revocation_list_files }.into())
+        .then(|| refusals::adoption_revocations_lost(server, revocation_list_files))
 }
 
 /// Warns if another installation of etcd on the server can damage the member's data or replace its binary.
@@ -242,18 +236,19 @@ pub(super) fn other_etcd_installation_warnings(
     let server = block.known(MEMBER.server()).unwrap_or_default();
     let cluster = block.known(MEMBER.cluster().name()).unwrap_or_default();
     let dir = block.known(MEMBER.data_dir()).and_then(|data_dir| installation.own_data_dir_containing(data_dir));
-    let data_warning = dir.map(|dir| Warning::DataInOtherInstallationDir {
-        server,
-        cluster,
-        directory: dir,
-        dir_belongs_to_os_package: installation.has_os_package && dir == OS_PACKAGE_DATA_DIR,
-        data_is_already_in_dir,
+    let data_warning = dir.map(|dir| {
+        warnings::data_of_other_installation(
+            server,
+            cluster,
+            dir,
+            installation.has_os_package && dir == OS_PACKAGE_DATA_DIR,
+            data_is_already_in_dir,
+        )
     });
     let path = block.known(MEMBER.binary().host_path());
-    let binary_warning = path
-        .filter(|path| installation.package_owns_binary_at(path))
-        .map(|_| Warning::BinaryBelongsToOsPackage { server });
-    data_warning.into_iter().chain(binary_warning).map(Diagnostic::from).collect()
+    let binary_warning =
+        path.filter(|path| installation.package_owns_binary_at(path)).map(|_| warnings::binary_of_package(server));
+    data_warning.into_iter().chain(binary_warning).collect()
 }
 
 #[cfg(test)]

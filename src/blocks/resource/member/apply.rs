@@ -7,9 +7,9 @@ use tokio::sync::Notify;
 
 use super::diagnostics::{apply_error_diagnostic, moved_peers_not_dialed_warning, other_members_not_verified_warning};
 use super::schema::MemberModel;
-use super::snapshots::warnings::BucketWarning;
+use super::snapshots::warnings as bucket_warnings;
 use super::state::state_after_apply;
-use super::warnings::{Warning, degraded_health_warning};
+use super::warnings;
 use super::{
     MemberResource, address_changes, auxiliary_services, data_without_token, decode_member, drift, expected_binary,
     issued_certificates, plan, revocation_list, snapshots,
@@ -34,7 +34,7 @@ use crate::etcd::scheduled_snapshots;
 use crate::fleet::members::warnings::lost_voter_advice;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 impl MemberResource {
@@ -269,11 +269,12 @@ impl<'a> DecodedApplyRequest<'a> {
             && self.is_first_report_of_message("earlier snapshots")
         {
             let cluster = &member.cluster.name;
-            diagnostics.push(Warning::BootstrappedEmptyDespiteSnapshots { cluster, snapshot_file }.into());
+            diagnostics.push(warnings::founded_beside_snapshots(cluster, snapshot_file));
         }
         diagnostics
             .append(other_members_not_verified_warning(&member.server, &outcome.peer_verification.unverified_members));
-        diagnostics.append(degraded_health_warning(&member.server, &outcome.peer_verification.health_warnings));
+        diagnostics
+            .append(warnings::degraded_health_warning(&member.server, &outcome.peer_verification.health_warnings));
         // Otherwise the refresh or the plan of this run has warned already.
         if self.request.prior_state.is_null() || drift::has_reconnect_service_drift(&self.request.prior_state) {
             diagnostics.append(auxiliary_services::auxiliary_service_warnings(
@@ -287,7 +288,7 @@ impl<'a> DecodedApplyRequest<'a> {
         }
         if let Some(cause) = &outcome.bucket_test_failure {
             let (server, cluster) = (&member.server, &member.cluster.name);
-            diagnostics.push(BucketWarning::BucketTestFailed { server, cluster, cause }.into());
+            diagnostics.push(bucket_warnings::bucket_test_failed(server, cluster, cause));
         }
         if self.request.prior_state.is_null() && outcome.has_kubeadm {
             diagnostics.extend(super::other_tools::kubeadm_warning(&self.request.planned_state));
@@ -348,7 +349,7 @@ impl<'a> DecodedApplyRequest<'a> {
                 .private_state_after_apply(false)
                 .with_flag(PrivateFlag::CreateStoppedBeforeVerification)
                 .encode(),
-            diagnostics: Diagnostic::from(Warning::MemberStartedButNotVerified { server, error }).into(),
+            diagnostics: warnings::member_not_verified(server, error).into(),
         }
     }
 
@@ -371,7 +372,7 @@ impl<'a> DecodedApplyRequest<'a> {
         }
         let server = &self.member().server;
         let error = error.to_string();
-        let warning = Warning::UpdatePostponed { server, error }.into();
+        let warning = warnings::member_not_changed(server, error);
         let diagnostics = self.request.postponed_change_warning(self.member().cluster.token(), server, warning);
         ApplyResponse {
             state: state.unknown_as_null(),

@@ -2,7 +2,7 @@
 //! for them.
 
 use super::snapshots::warnings::copy_warnings;
-use super::warnings::Warning;
+use super::warnings;
 use super::{DecodedMember, REFRESH_TIMEOUT, download_checks};
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observation::timers::SnapshotDriveFault;
@@ -10,10 +10,10 @@ use crate::backend::etcd::member::parts::leader_timer::{MissingTimerTools, missi
 use crate::backend::etcd::member::parts::reconnect_service;
 use crate::config::schema::member::{BINARY, MEMBER};
 use crate::etcd::reconnect::{ObservedReconnectService, unit_name};
-use crate::fleet::members::warnings::MemberWarning;
+use crate::fleet::members::warnings as member_warnings;
 use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::warnings::ServerFaultWarning;
+use crate::fleet::servers::warnings as server_fault_warnings;
 use crate::host::platform::local_path;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
@@ -30,16 +30,18 @@ pub(super) fn auxiliary_service_warnings(
     let service = reconnect_service::desired_reconnect_service(decoded);
     // With `tcp_retries2` the user has followed the warning's advice.
     let failure = service.failure_that_apply_cannot_fix(observed).filter(|_| member.tcp_retries2.is_none());
-    let reconnect_warning = failure.map(|failure| MemberWarning::SilentConnectionsNotClosed {
-        server,
-        reconnect_unit_name: unit_name(&service.unit_instance_name),
-        reconnect_service_failure: failure,
-        distribution: crate::config::distribution_wording::Distribution::Etcd,
+    let reconnect_warning = failure.map(|failure| {
+        member_warnings::silent_connections_not_closed(
+            server,
+            unit_name(&service.unit_instance_name),
+            failure,
+            crate::config::distribution_wording::Distribution::Etcd,
+        )
     });
     let missing = MissingTimerTools { lacks_ss_command: observed.lacks_ss_command, lacks_etcdctl };
     let timer_warning =
         missing_leader_timer_tools_warning(server, missing).filter(|_| !member.cluster.leader_networks().is_empty());
-    [reconnect_warning.map(Diagnostic::from), timer_warning].into_iter().flatten().collect()
+    [reconnect_warning, timer_warning].into_iter().flatten().collect()
 }
 
 /// The warning that the drive for snapshots is not mounted, or did not answer.
@@ -51,9 +53,9 @@ pub(super) fn snapshot_drive_warning(
     let server = decoded.member.server.as_str();
     let directory = &decoded.member.snapshots.as_ref()?.directory(&decoded.layout);
     Some(match fault {
-        SnapshotDriveFault::Unmounted(mount_point) => Warning::SnapshotDiskNotMounted { server, mount_point }.into(),
+        SnapshotDriveFault::Unmounted(mount_point) => warnings::snapshot_disk_not_mounted(server, mount_point),
         SnapshotDriveFault::Silent => {
-            ServerFaultWarning::SnapshotDirectorySilent { server, directory, blocked_write }.into()
+            server_fault_warnings::snapshot_directory_silent(server, directory, blocked_write)
         }
     })
 }
@@ -70,9 +72,9 @@ pub(super) fn scheduled_snapshot_warnings(decoded: &DecodedMember, observed: &Ob
     let server = decoded.member.server.as_str();
     let cluster = decoded.member.cluster.name.as_str();
     let failure =
-        observed.last_failure.as_deref().map(|reason| Warning::ScheduledSnapshotFailed { server, cluster, reason });
+        observed.last_failure.as_deref().map(|reason| warnings::scheduled_snapshot_failed(server, cluster, reason));
     let copies = copy_warnings(decoded, &observed.copies);
-    failure.into_iter().map(Diagnostic::from).chain(copies).collect()
+    failure.into_iter().chain(copies).collect()
 }
 
 /// A warning if the plan gives a member the leader timer, and its server lacks `ss` or `etcdctl`. From then on, the
@@ -105,5 +107,5 @@ pub(super) async fn check_server_has_leader_timer_tools(
 
 fn missing_leader_timer_tools_warning(server: &str, missing_tools: MissingTimerTools) -> Option<Diagnostic> {
     (missing_tools.lacks_ss_command || missing_tools.lacks_etcdctl)
-        .then(|| Warning::LeaderTimerToolsMissing { server, missing_tools }.into())
+        .then(|| warnings::leader_timer_tools_missing(server, missing_tools))
 }

@@ -1,8 +1,8 @@
 //! Checks the option `cipher-suites` against the members' certificates. These have ECDSA keys, and with TLS 1.2 the
 //! suite has to name the type of key.
 
-use super::refusals::MemberBlockRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::Diagnostic;
@@ -26,8 +26,8 @@ pub(super) fn check_cipher_suites(planned: &Value) -> Option<Diagnostic> {
         "\"cipher-suites\" = \"{suites},TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384\""
     );
     Some(match lacks_1_3 || options.entry(TLS_MAX_VERSION_OPTION).as_str() == Some("TLS1.2") {
-        true => MemberBlockRefusal::CipherSuitesUnusable { suggested_config_line }.into(),
-        false => Warning::CipherSuitesOnlyRsa { suggested_config_line }.into(),
+        true => refusals::cipher_suites_unusable(suggested_config_line),
+        false => warnings::cipher_suites_only_rsa(suggested_config_line),
     })
 }
 

@@ -1,6 +1,6 @@
 //! The checks of a member's plan that depend on the change of its cluster.
 
-use super::warnings::Warning;
+use super::warnings;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, REFRESH_TIMEOUT, decode_member};
 use crate::backend::etcd::member::parts::configuration::compacts_by_default;
 use crate::backend::etcd::member::versions::change::version_report_from_status;
@@ -111,11 +111,11 @@ fn compaction_begins_warning(connections: &Connections, prior: &Value, planned: 
     member.config = Some(config.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect());
     let cluster = &member.cluster.name;
     let is_first = || connections.cluster_session(cluster).once_per_run.mark_reported_if_first_in_run("compaction");
-    (compacts_by_default(&member) && is_first()).then(|| Warning::CompactionBegins { cluster }.into())
+    (compacts_by_default(&member) && is_first()).then(|| warnings::compaction_begins(cluster))
 }
 
 fn rollback_revision_not_bumped_warning(connections: &Connections, planned: &Value) -> Option<Diagnostic> {
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
     let rolls_back = planned_restore(connections, planned.get(MEMBER.cluster()))?.is_rollback;
-    (rolls_back && !can_bump_revision(&version)).then(|| Warning::RollbackRevisionNotBumped { version }.into())
+    (rolls_back && !can_bump_revision(&version)).then(|| warnings::rollback_not_bumped(version))
 }

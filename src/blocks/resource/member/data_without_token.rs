@@ -1,14 +1,14 @@
 //! What the state knows of a member whose server has data and no token.
 
 use super::schema::MemberModel;
-use super::warnings::Warning;
+use super::warnings;
 use crate::backend::etcd::member::apply_context::PriorMember;
 use crate::backend::etcd::member::data::ownership::DataAcceptedWithoutToken;
 use crate::config::field::Field;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::ClusterAndMemberId;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::{Value, from_value};
 
 pub(super) fn prior_member_from_state(prior: &Value, member: &MemberModel) -> PriorMember {
@@ -31,8 +31,6 @@ pub(super) fn prior_member_from_state(prior: &Value, member: &MemberModel) -> Pr
 
 pub(super) fn possibly_stale_data_warning(server: &str, accepted: Option<DataAcceptedWithoutToken>) -> Diagnostics {
     let unconfirmed = accepted.filter(|accepted| accepted.may_be_stale);
-    let warning = |DataAcceptedWithoutToken { revision, .. }| {
-        Diagnostic::from(Warning::AcceptedDataMayBeStale { server, revision })
-    };
+    let warning = |DataAcceptedWithoutToken { revision, .. }| warnings::member_data_unconfirmed(server, revision);
     unconfirmed.map(warning).into_iter().collect()
 }

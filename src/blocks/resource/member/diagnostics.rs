@@ -2,7 +2,7 @@
 
 use super::drift;
 use super::schema::MemberModel;
-use super::warnings::Warning;
+use super::warnings;
 use crate::backend::etcd::member::errors::{DesiredFilesError, MemberApplyError};
 use crate::backend::etcd::member::observation::timers::FaultySnapshotSetting;
 use crate::config::schema::member::MEMBER;
@@ -23,7 +23,7 @@ pub(super) fn other_members_not_verified_warning(server: &str, unverified_member
     if unverified_members.is_empty() {
         return Diagnostics::new();
     }
-    Diagnostic::from(Warning::OtherMembersNotVerified { server, unverified_members }).into()
+    warnings::others_not_verified(server, unverified_members).into()
 }
 
 /// A warning if the member could not dial moved peers at their new addresses. Empty if `undialed_peer_descriptions`, which describe
@@ -36,7 +36,7 @@ pub(super) fn moved_peers_not_dialed_warning(
         return Diagnostics::new();
     }
     let server = &member.server;
-    Diagnostic::from(Warning::MovedPeersNotDialed { server, undialed_peer_descriptions }).into()
+    warnings::peers_not_connected(server, undialed_peer_descriptions).into()
 }
 
 /// Renders the error of a member's create or update as a diagnostic, at the attribute that it concerns. The summary

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::schema::MemberModel;
-use super::warnings::Warning;
+use super::warnings;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::etcd::api::Status;
 use crate::plugin::diagnostics::Diagnostic;
@@ -22,12 +22,12 @@ pub(super) fn leader_far_from_majority_warning(
     let (leader_ms, own_ms) = preference.round_trips_if_other_leads_faster(leader, &member.server)?;
     let near_servers = cluster.servers.iter().filter(|(name, _)| preference.is_allowed_and_fast_leader(name));
     let networks: BTreeSet<&str> = near_servers.map(|(_, server)| server.network.as_str()).collect();
-    let warning = Warning::LeaderFarFromMajority {
-        cluster: &cluster.name,
-        leader_name_and_round_trip_ms: (leader, leader_ms),
-        nearer_member_name_and_round_trip_ms: (&member.server, own_ms),
-        nearer_member_id: status.member_id,
-        suggested_leader_networks: preference.is_indifferent().then_some(networks),
-    };
-    session.once_per_run.mark_reported_if_first_in_run("leader far").then(|| warning.into())
+    let warning = warnings::leader_far(
+        &cluster.name,
+        (leader, leader_ms),
+        (&member.server, own_ms),
+        status.member_id,
+        preference.is_indifferent().then_some(networks),
+    );
+    session.once_per_run.mark_reported_if_first_in_run("leader far").then(|| warning)
 }

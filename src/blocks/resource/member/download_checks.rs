@@ -1,7 +1,7 @@
 //! The plan's checks of the source of a member's binaries. What is missing only causes a warning, since another resource
 //! of the same apply may provide it.
 
-use super::warnings::Warning;
+use super::warnings;
 use super::{REFRESH_TIMEOUT, drift, plan};
 use crate::backend::etcd::member::binary::download_tools;
 use crate::config::model::server::ServerModel;
@@ -44,7 +44,7 @@ pub(super) async fn check_download_tools(
     let host = connections.connect(&server, REFRESH_TIMEOUT).await.ok()?;
     let missing_tools =
         download_tools::missing_download_tools(&host, &version, prior.is_null().then_some(&layout)).await.ok()?;
-    (!missing_tools.is_empty()).then(|| Warning::DownloadToolsMissing { server: name, missing_tools }.into())
+    (!missing_tools.is_empty()).then(|| warnings::download_tools_missing(name, missing_tools))
 }
 
 /// The member's server. `None` unless the plan knows which machine that is, and the machine has responded in this run.

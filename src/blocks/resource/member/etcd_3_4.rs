@@ -1,6 +1,6 @@
 //! The plan's checks for etcd 3.4, which compares a peer's source address with that peer's certificate.
 
-use super::refusals::MemberBlockRefusal;
+use super::refusals;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::SERVER;
 use crate::core::topology::IpOrDnsName;
@@ -28,7 +28,7 @@ fn refuse_unconfigured_source_address(planned: &Value, diagnostics: &mut Diagnos
     if sources.is_empty() || !tls || version.nearest_known_minor() > MinorVersion::V3_4 {
         return;
     }
-    diagnostics.push(MemberBlockRefusal::Etcd34WouldRejectSourceAddress { server, source_addresses: sources }.into());
+    diagnostics.push(refusals::version_rejects_source_address(server, sources));
 }
 
 /// Refuses etcd 3.4 if a server is `outbound_only`, or has a DNS name as its public address. etcd 3.4 compares a
@@ -47,6 +47,6 @@ fn refuse_ssh_links_and_dns_names(planned: &Value, diagnostics: &mut Diagnostics
     if let (Some(Ok(version)), Some((server, reason))) = (version, unsupported)
         && version.nearest_known_minor() == MinorVersion::V3_4
     {
-        diagnostics.push(MemberBlockRefusal::ServerSetupNeedsEtcd35OrLater { server, reason }.into());
+        diagnostics.push(refusals::version_unsupported_server(server, reason));
     }
 }

@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 use tokio::time::Instant;
 
 use super::DecodedMember;
-use super::warnings::Warning;
+use super::warnings;
 use crate::backend::etcd::member::data::copies;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
@@ -77,16 +77,14 @@ impl MemberHealthChecks<'_> {
         )
         .await;
         let is_voter = member_states.has_voter_on(server);
-        let warning = Diagnostic::from(match start.and_then(|start| start.received) {
-            Some(received_bytes) => Warning::MemberReceivingDatabase { server, is_voter, received_bytes },
-            None => Warning::MemberUnresponsive {
+        let warning = (match start.and_then(|start| start.received) {
+            Some(received_bytes) => warnings::member_receiving_database(server, is_voter, received_bytes),
+            None => warnings::member_unresponsive(
                 server,
                 is_voter,
-                others_have_quorum: has_quorum.is_some(),
-                log_tail: observe_service::read_last_start_log(host, &self.decoded_member.layout.unit_name())
-                    .await
-                    .excerpt,
-            },
+                has_quorum.is_some(),
+                observe_service::read_last_start_log(host, &self.decoded_member.layout.unit_name()).await.excerpt,
+            ),
         });
         // A member may not respond for lack of a quorum, and then nothing is wrong with it.
         (has_quorum.map(|_| ServiceState::RunningButUnresponsive), warning.into())
@@ -167,7 +165,7 @@ impl MemberHealthChecks<'_> {
     pub(super) async fn damaged_data_warning(&self, damage: &DataDamage) -> Diagnostic {
         let server = &self.decoded_member.member.server;
         let repair_advice = self.cluster_health_checks().data_repair_advice(server, damage).await;
-        Warning::MemberDataIsDamagedOrCopied { server, repair_advice }.into()
+        warnings::member_data_invalid(server, repair_advice)
     }
 
     async fn responds_with_leader(&self, server: &str) -> bool {

@@ -6,7 +6,6 @@ use super::{MemberResource, drift, plan, schema};
 use crate::backend::etcd::member::parts::configuration::DEFAULT_COMPACTION_OPTIONS;
 use crate::blocks::import::{ImportedMember, import_error_with_code, import_id, member_import_response, read_cluster};
 use crate::config::declare::object;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::identity::IDENTITY;
 use crate::config::schema::member::{BINARY, MEMBER};
@@ -50,7 +49,7 @@ impl MemberResource {
             None => state_of_provider_made_member(&import.member_server_name, cluster.cluster_attributes, &member),
         };
         let state = with_schema_defaults(
-            state.map_err(|problem| import_error_with_code(RefusalCode::ImportMemberUnusable, &subject, &problem))?,
+            state.map_err(|problem| import_error_with_code("import-member-unusable", &subject, &problem))?,
         );
         // Compute the derived attributes as a plan would. The read that follows adds the observed ones.
         let (state, diagnostics) = plan::plan_computed_attributes(&Value::Null, state, &Value::Null);

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use super::warnings::Warning;
+use super::warnings as member_warnings;
 use super::{DecodedMember, MemberResource, decode_member, issued_certificates};
 use crate::backend::etcd::member::removal::{CertificatesToRevoke, MemberRemoval};
 use crate::config::distribution_wording::Distribution;
@@ -18,7 +18,7 @@ use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::mounts;
-use crate::fleet::servers::warnings::ServerFaultWarning;
+use crate::fleet::servers::warnings as server_fault_warnings;
 use crate::fleet::terraform_command;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::Value;
@@ -52,11 +52,11 @@ impl MemberResource {
             exclude_servers_of_other_clusters(&self.connections, &mut decoded.member.cluster).await;
         let member = &decoded.member;
         if other_cluster_servers.no_member_of_this_cluster_is_left {
-            let warning = warnings::SharedWarning::DeleteSkippedOtherClustersServers {
-                resource_description: &format!("The member {}", member.server),
-                servers: &other_cluster_servers.servers,
-            };
-            return Diagnostic::from(warning).into();
+            let warning = warnings::not_deleted_from_other_cluster(
+                &format!("The member {}", member.server),
+                &other_cluster_servers.servers,
+            );
+            return warning.into();
         }
         let steps = MemberRemoval {
             connections: &self.connections,
@@ -104,27 +104,27 @@ fn removal_diagnostic(state: &Value, removal: &MemberRemoval<'_>, outcome: Remov
     match outcome {
         RemovalOutcome::Removed | RemovalOutcome::LeftRunning => None,
         RemovalOutcome::ServerUnreachable { is_still_in_member_list: was_last, error } => {
-            Some(Diagnostic::from(Warning::FilesLeftOnServer {
+            Some(member_warnings::server_left_behind(
                 server,
-                was_last_member: was_last,
-                suggested_tls_config_lines: hcl_to_revoke(&unrevoked),
-                cleanup_command: manual_cleanup::cleanup_command(removal.layout),
+                was_last,
+                hcl_to_revoke(&unrevoked),
+                manual_cleanup::cleanup_command(removal.layout),
                 data_dir,
                 error,
-            }))
+            ))
         }
-        RemovalOutcome::LeftOnFailedDisk(error) => Some(Diagnostic::from(ServerFaultWarning::MemberLeftOnFailedDisk {
+        RemovalOutcome::LeftOnFailedDisk(error) => Some(server_fault_warnings::member_left_on_failed_disk(
             server,
-            error: &error,
-            cleanup_command: manual_cleanup::cleanup_command(removal.layout),
-            serials_to_revoke: hcl_to_revoke(&unrevoked),
-        })),
+            &error,
+            manual_cleanup::cleanup_command(removal.layout),
+            hcl_to_revoke(&unrevoked),
+        )),
         RemovalOutcome::FileDeletionBlockedByMounts(mounts) => {
             let detail = mounts::blocking_mounts_message(server, &mounts, "The member was removed from its cluster.")?;
             Some(mounts::with_blocking_mounts_error_code(delete_error(Distribution::Etcd, server, detail)))
         }
         RemovalOutcome::LastMemberStoppedWithDataKept => {
-            Some(Warning::LastMemberStopped { server, cluster, data_dir }.into())
+            Some(member_warnings::last_member_stopped(server, cluster, data_dir))
         }
     }
 }

@@ -66,7 +66,6 @@ use auxiliary_services::check_server_has_leader_timer_tools;
 use cluster_change_checks::check_plan_against_cluster_change;
 use download_checks::check_download_tools;
 use ownership::RESOURCE_TYPE;
-use refusals::MemberBlockRefusal;
 use schema::MemberModel;
 
 const DEFAULT_APPLY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -268,7 +267,7 @@ impl Resource for MemberResource {
             Ok(decoded) if drift::is_adoption_pending(&request.prior) => {
                 let server = &decoded.member.server;
                 let old_service = decoded.member.cluster.adopted_from.as_deref().unwrap_or_default();
-                Diagnostic::from(MemberBlockRefusal::DeleteBeforeAdoption { server, old_service }).into()
+                refusals::leaving_not_adopted(server, old_service).into()
             }
             Ok(decoded) if private.has_flag(PrivateFlag::PlannedRecoveryDropsServer) => {
                 Box::pin(self.remove_lost_member_from_state_only(&state, &decoded)).await

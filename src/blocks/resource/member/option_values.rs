@@ -13,7 +13,6 @@ use crate::etcd::yaml::Options;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::{Value, from_value};
-use warnings::OptionFinding;
 
 /// All members usually have the same `config`, so only the first one of a run warns.
 pub(super) async fn check_option_values(
@@ -36,24 +35,23 @@ pub(super) async fn check_option_values(
     let token = MEMBER.cluster().token();
     let is_recovering = !config.get(MEMBER.cluster().recovery()).is_null() && prior.get(token) != planned.get(token);
     let severity = if is_recovering { Severity::Warning } else { Severity::Error };
-    let mistakes =
-        mistakes.into_iter().map(|(mistake, values)| OptionFinding::OptionMistaken { mistake, values, severity });
+    let mistakes = mistakes.into_iter().map(|(mistake, values)| warnings::option_mistaken(mistake, values, severity));
     let is_reported = |diagnostic: &Diagnostic| {
         diagnostic.severity == Severity::Error
             || connections.cluster_session(cluster).once_per_run.mark_reported_if_first_in_run(&diagnostic.detail)
     };
-    find_blocked_locks(prior, planned).into_iter().chain(mistakes).map(Diagnostic::from).filter(is_reported).collect()
+    find_blocked_locks(prior, planned).into_iter().chain(mistakes).filter(is_reported).collect()
 }
 
-fn find_blocked_locks<'a>(prior: &Value, planned: &'a Value) -> Vec<OptionFinding<'a>> {
+fn find_blocked_locks(prior: &Value, planned: &Value) -> Vec<Diagnostic> {
     let (before, options) = (prior.get(MEMBER.config()), planned.get(MEMBER.config()));
     let changed = options.as_map().into_iter().flatten().filter(|(key, value)| before.entry(key) != *value);
     let findings = changed.filter_map(|(key, value)| {
         let value = value.as_str()?;
         let harm = harm_of_option(key, value)?;
         match harm.blocked_step {
-            BlockedStep::Lock => Some(OptionFinding::OptionBlocksRevert { key, value, harm }),
-            BlockedStep::LockWithLongNames => Some(OptionFinding::OptionBlocksStep { key, value, harm }),
+            BlockedStep::Lock => Some(warnings::option_blocks_revert(key, value, harm)),
+            BlockedStep::LockWithLongNames => Some(warnings::option_blocks_step(key, value, harm)),
             BlockedStep::Join => None,
         }
     });
@@ -134,7 +132,10 @@ mod tests {
     fn a_request_size_that_may_block_the_lock_gets_a_warning() {
         for (value, expected) in [("129", &["option-blocks-step"][..]), ("1024", &[])] {
             let planned = member(&[("max-request-bytes", value.into())]);
-            assert_eq!(Vec::from_iter(find_blocked_locks(&Value::Null, &planned).iter().map(<&str>::from)), expected);
+            assert_eq!(
+                Vec::from_iter(find_blocked_locks(&Value::Null, &planned).iter().filter_map(|one| one.code)),
+                expected
+            );
         }
     }
 

@@ -1,7 +1,7 @@
 //! Which Terraform object owns a member, and the delete that only removes a lost member from the state.
 
-use super::refusals::MemberBlockRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use super::{DecodedMember, MemberResource, REFRESH_TIMEOUT, drift, issued_certificates};
 use crate::backend::etcd::member::{member_key_in_process, removal};
 use crate::blocks::ownership::terraform_objects::MemberResourceType;
@@ -10,7 +10,7 @@ use crate::config::model::serials::hcl_to_revoke;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer};
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
+use crate::plugin::diagnostics::{Diagnostics, Severity};
 use crate::plugin::value::Value;
 
 /// Describes `etcd_member` to the ownership code that it shares with `etcd_k3s_server`.
@@ -64,14 +64,11 @@ impl MemberResource {
         };
         let name = &member.server;
         match self.connections.connect(server, REFRESH_TIMEOUT).await {
-            Ok(_) => Diagnostic::from(MemberBlockRefusal::ServerDeclaredLostResponds { server: name }).into(),
+            Ok(_) => refusals::leaving_not_lost(name).into(),
             Err(_) => {
                 let for_peers = issued_certificates::installed_for_peers(state);
                 let serials = issued_certificates::issued(state).without(&for_peers);
-                let warning = Warning::MemberOnlyRemovedFromState {
-                    server: name,
-                    peer_serials_for_tls: hcl_to_revoke(&for_peers),
-                };
+                let warning = warnings::member_forgotten(name, hcl_to_revoke(&for_peers));
                 // If no server takes the numbers, the new members of this apply do.
                 let revocation = removal::revoke(&self.connections, member, &decoded.layout, serials, false).await;
                 let revocation = revocation.filter(|revocation| !revocation.is_lost());
@@ -79,7 +76,7 @@ impl MemberResource {
                 revocation
                     .and_then(|revocation| revocation.diagnostic(&owner, Severity::Warning))
                     .into_iter()
-                    .chain([warning.into()])
+                    .chain([warning])
                     .collect()
             }
         }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::refusals::{MemberBlockRefusal, version_change_error};
+use super::refusals;
 use super::schema::{self, MemberModel};
-use super::warnings::{Warning, version_warning_to_diagnostic};
+use super::warnings::{self, version_warning_to_diagnostic};
 use super::{drift, etcd_3_4, metrics};
 use crate::backend::etcd::member::DecodedMember;
 use crate::backend::etcd::member::parts::certificates::leaf_requests_with_issuers;
@@ -256,7 +256,7 @@ pub(super) fn unpinned_checksum_warning(prior: &Value, planned: &Value, arch: Ar
     if !installs_version || !is_official_release || built_in_checksum(&version, arch).is_some() {
         return None;
     }
-    Some(Warning::ReleaseChecksumNotPinned { version, arch }.into())
+    Some(warnings::checksum_not_pinned(version, arch))
 }
 
 /// Whether two values name the same etcd version, such as `v3.6.16` and `3.6.16`.
@@ -349,20 +349,20 @@ fn check_update_is_possible(prior: &Value, planned: &Value, diagnostics: &mut Di
     if let (Some(before), Some(after)) = (before, version(planned, MEMBER.version()))
         && let Err(refusal) = before.classify_change_to(&after)
     {
-        diagnostics.push(version_change_error(&refusal));
+        diagnostics.push(refusals::version_change_error(&refusal));
     }
     if drift::is_adoption_pending(prior)
         && let Some(before) = version(prior, MEMBER.running_version())
         && let Some(planned_version) = version(planned, MEMBER.version())
         && before.nearest_known_minor() != planned_version.nearest_known_minor()
     {
-        diagnostics.push(MemberBlockRefusal::AdoptionWithUpgrade { running_version: before, planned_version }.into());
+        diagnostics.push(refusals::adoption_with_upgrade(before, planned_version));
     }
     diagnostics.append(member_move_refusal::refuse_move_to_other_server("etcd_member", prior, planned));
     if let (Some(before), Some(new_dir)) = (prior.known(MEMBER.data_dir()), planned.known(MEMBER.data_dir()))
         && changes_data_dir(prior, planned)
     {
-        diagnostics.push(MemberBlockRefusal::MemberDataDirChanged { old_dir: before, new_dir }.into());
+        diagnostics.push(refusals::member_data_dir_changed(before, new_dir));
     }
 }
 

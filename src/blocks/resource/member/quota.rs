@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::health_checks::MemberHealthChecks;
-use super::refusals::MemberBlockRefusal;
+use super::refusals;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, decode_member};
 use crate::blocks::snapshot::planned_restore;
 use crate::config::schema::member::MEMBER;
@@ -33,46 +33,34 @@ impl MemberResource {
         planned: &Value,
         config: &Value,
     ) -> Diagnostics {
-        let refusals =
-            match prior.is_null() || prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
-                true => self.refusals_for_planned_restore(planned),
-                false => self.lowered_quota_refusal(prior, planned, config).await.into_iter().collect(),
-            };
-        refusals.into_iter().map(Diagnostic::from).collect()
+        match prior.is_null() || prior.get(MEMBER.cluster().token()) != planned.get(MEMBER.cluster().token()) {
+            true => self.refusals_for_planned_restore(planned),
+            false => self.lowered_quota_refusal(prior, planned, config).await.into_iter().collect(),
+        }
     }
 
-    fn refusals_for_planned_restore(&self, block: &Value) -> Vec<MemberBlockRefusal<'static>> {
+    fn refusals_for_planned_restore(&self, block: &Value) -> Diagnostics {
         let Some(snapshot) = planned_restore::planned_restore(&self.connections, block.get(MEMBER.cluster())) else {
-            return Vec::new();
+            return Diagnostics::new();
         };
         let version = block.known(MEMBER.version()).and_then(|text| Version::parse(text).ok());
         let cannot_bump = version
             .clone()
             .filter(|version| snapshot.needs_revision_bump && !can_bump_revision(version))
-            .map(|version| MemberBlockRefusal::VersionCannotBumpRevision { version });
+            .map(refusals::version_cannot_bump_revision);
         let too_old = version
             .zip(snapshot.min_etcd_minor_version)
             .filter(|(version, required)| version.major_minor().1 < *required)
-            .map(|(version, required_minor_version)| MemberBlockRefusal::VersionOlderThanSnapshot {
-                version,
-                required_minor_version,
+            .map(|(version, required_minor_version)| {
+                refusals::version_older_than_snapshot(version, required_minor_version)
             });
-        let too_small = quota_bytes(block).filter(|quota| *quota <= snapshot.size_bytes).map(|quota_bytes| {
-            MemberBlockRefusal::QuotaBelowDataSize {
-                quota_bytes,
-                size_bytes: snapshot.size_bytes,
-                size_is_of_snapshot_to_restore: true,
-            }
-        });
+        let too_small = quota_bytes(block)
+            .filter(|quota| *quota <= snapshot.size_bytes)
+            .map(|quota_bytes| refusals::quota_below_size(quota_bytes, snapshot.size_bytes, true));
         too_old.into_iter().chain(cannot_bump).chain(too_small).collect()
     }
 
-    async fn lowered_quota_refusal(
-        &self,
-        prior: &Value,
-        planned: &Value,
-        config: &Value,
-    ) -> Option<MemberBlockRefusal<'static>> {
+    async fn lowered_quota_refusal(&self, prior: &Value, planned: &Value, config: &Value) -> Option<Diagnostic> {
         let quota = quota_bytes(planned).filter(|after| quota_bytes(prior).is_some_and(|before| *after < before))?;
         let DecodedMember { member, topology, .. } = &decode_member(prior).ok()?;
         // Before an adoption, no server has a certificate to lend.
@@ -89,11 +77,7 @@ impl MemberResource {
             Err(_) => member.survey_cluster_members(&etcd_client, topology).await?.largest_database_size()?,
         };
         let size_is_of_snapshot_to_restore = false;
-        (quota <= size_bytes).then_some(MemberBlockRefusal::QuotaBelowDataSize {
-            quota_bytes: quota,
-            size_bytes,
-            size_is_of_snapshot_to_restore,
-        })
+        (quota <= size_bytes).then_some(refusals::quota_below_size(quota, size_bytes, size_is_of_snapshot_to_restore))
     }
 
     /// The warnings about the alarms that are raised at the end of a change. Disarms `NOSPACE` alarms of members that
@@ -122,11 +106,7 @@ impl MemberResource {
             for (id, alarm) in alarms {
                 if alarm == Alarm::Corrupt && starts_from_old_data && !listed.contains(&id) {
                     let member = &decoded_member.member;
-                    return Diagnostic::from(MemberBlockRefusal::AlarmInherited {
-                        cluster: &member.cluster.name,
-                        server: &member.server,
-                    })
-                    .into();
+                    return refusals::alarm_inherited(&member.cluster.name, &member.server).into();
                 }
                 if alarm == Alarm::NoSpace && !listed.contains(&id) {
                     // If that fails, the warning names the alarm.

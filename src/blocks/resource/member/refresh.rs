@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::health_checks::MemberHealthChecks;
 use super::issued_certificates;
 use super::state::{self, format_rfc3339};
-use super::warnings::Warning;
+use super::warnings;
 use super::{
     DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, adoption, auxiliary_services, decode_member,
     drift, other_tools,
@@ -29,11 +29,11 @@ use crate::etcd::config::options_as_json;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrow_certificate::client_of_server;
 use crate::fleet::members::preconnect::{self, PreconnectedQueryOutcome};
-use crate::fleet::members::warnings::MemberWarning;
-use crate::fleet::servers::warnings::ServerFaultWarning;
+use crate::fleet::members::warnings as member_warnings;
+use crate::fleet::servers::warnings as server_fault_warnings;
 use crate::fleet::servers::{self, unreachable};
 use crate::host::Host;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 use health::HealthRefresh;
 
@@ -89,7 +89,7 @@ impl MemberResource {
             Ok(observed) => observed,
             Err(error) => {
                 let error = error.to_string();
-                return (state, Diagnostic::from(Warning::MemberNotObserved { server, error }).into());
+                return (state, warnings::member_not_observed(server, error).into());
             }
         };
         *private = std::mem::take(private)
@@ -115,7 +115,7 @@ impl MemberResource {
                 &(&issued_certificates::issued(&state).serials() | &issued_certificates::installed(&state)),
             );
             let warning = to_revoke.map(|suggested_tls_config_lines| {
-                Diagnostic::from(Warning::GoneMembersCertificatesStillValid { server, suggested_tls_config_lines })
+                warnings::certificates_left_behind(server, suggested_tls_config_lines)
             });
             return (Value::Null, warning.into_iter().collect());
         }
@@ -212,14 +212,12 @@ fn server_warnings(state: &Value, decoded: &DecodedMember, observed: &ObservedMe
     let server = &decoded.member.server;
     let mut warnings = Diagnostics::new();
     if observed.data.state == DataDirState::RunningWithDeletedWal {
-        warnings.push(MemberWarning::MemberRunsWithDeletedWal { server }.into());
+        warnings.push(member_warnings::member_wal_deleted(server));
     }
-    warnings.extend(
-        observed.read_only_disk.as_deref().map(|disk| ServerFaultWarning::DiskReadOnly { server, disk }.into()),
-    );
+    warnings.extend(observed.read_only_disk.as_deref().map(|disk| server_fault_warnings::disk_read_only(server, disk)));
     if let Some((kind, cause)) = &observed.hosts_watcher_failure {
         let unit = format!("etcd-hosts@{}.{kind}", decoded.layout.cluster());
-        warnings.push(ServerFaultWarning::HostsWatcherFailed { server, unit, cause }.into());
+        warnings.push(server_fault_warnings::hosts_watcher_failed(server, unit, cause));
     }
     warnings.append(other_tools::access_warnings(decoded, observed));
     warnings.extend(other_tools::kubeadm_warning(state).filter(|_| observed.has_kubeadm));
@@ -238,7 +236,7 @@ fn server_warnings(state: &Value, decoded: &DecodedMember, observed: &ObservedMe
         ));
     }
     if let Some(tmpfiles_rule) = observed.access.lockout_rule.clone() {
-        warnings.push(Warning::DirPermissionsResetAtBoot { server, tmpfiles_rule }.into());
+        warnings.push(warnings::folder_reset_at_boot(server, tmpfiles_rule));
     }
     warnings
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::warnings::Warning;
+use super::warnings;
 use super::{decode_member, drift, plan};
 use crate::backend::etcd::member::parts::restart_reasons_of_changes_and_drift;
 use crate::blocks::ownership::change_order_refusals::prior_and_planned_cluster_size;
@@ -173,7 +173,7 @@ pub(super) fn restart_warning(prior: &Value, planned: &Value) -> Option<Diagnost
     let size = prior_and_planned_cluster_size(prior, planned);
     let impact = RestartImpact::of_voters(size.prior_servers, size.planned_servers);
     (!reasons.is_empty() && impact != RestartImpact::Harmless)
-        .then(|| Warning::MemberWillRestart { server, reasons, impact }.into())
+        .then(|| warnings::member_restarts(server, reasons, impact))
 }
 
 fn fill_unknowns_from_prior(prior: &Value, planned: &Value) -> Value {

@@ -1,6 +1,6 @@
 //! Plans the certificates that a member refuses, and when a member that runs without a list gets one.
 
-use super::refusals::MemberBlockRefusal;
+use super::refusals;
 use super::{issued_certificates, plan, restarts};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::serials::{expiring_serials, revocation_settings, revoked_certificates_value};
@@ -31,8 +31,7 @@ pub(super) fn plan_revoked_certificates(prior: &Value, planned: &mut Value, conf
     }
     let is_unrevoked_known = !tls.is_unknown() && config.get(MEMBER.cluster().tls().unrevoked()).is_wholly_known();
     let version = Version::parse(planned.known(MEMBER.version())?).ok()?;
-    (version.is_newer_than_known() && is_unrevoked_known && !list.is_empty())
-        .then(|| MemberBlockRefusal::RevocationUnsupportedForVersion.into())
+    (version.is_newer_than_known() && is_unrevoked_known && !list.is_empty()).then(refusals::version_revocation_unknown)
 }
 
 /// Adds the list to the configuration of a member that lacks it, if a certificate was revoked, or if the member restarts

@@ -9,7 +9,7 @@ use crate::core::membership::servers::machine_replacement::is_in_replaced_majori
 use crate::etcd::layout::other_default_data_dir;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
-use warnings::{DataDirs, UnusedDiskFinding};
+use warnings::DataDirs;
 
 /// Warns of such a member, and refuses a plan that would lose its data together with that of a majority. The user
 /// believes that the disks hold the data, and so sets `deletion_protection = false` for just that plan.
@@ -25,10 +25,10 @@ pub(super) fn check(prior: &Value, planned: &Value, config: &Value, private: &Pr
     let keeps_cluster = prior.get(MEMBER.cluster().token()) == planned.get(MEMBER.cluster().token());
     let machines = planned_machines(prior.get(MEMBER.cluster()), planned.get(MEMBER.cluster()));
     let finding = match keeps_cluster && is_in_replaced_majority(server, &machines) {
-        true => UnusedDiskFinding::DataNotOnDisk { server, dirs },
-        false => UnusedDiskFinding::DiskUnused { server, dirs },
+        true => warnings::member_data_not_on_disk(server, dirs),
+        false => warnings::member_disk_unused(server, dirs),
     };
-    Some(finding.into())
+    Some(finding)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The keys of etcd's v2 API are in no database, so a recovery or a restore loses them.
 
-use super::warnings::Warning;
+use super::warnings;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::yaml;
 use crate::fleet::servers::connections::Connections;
@@ -14,5 +14,5 @@ pub(super) fn v2_keys_lost_warning(connections: &Connections, prior: &Value, pla
     let token = prior.known(MEMBER.cluster().token()).filter(|_| has_v2_api)?;
     let starts_over = planned.known(MEMBER.cluster().token()) != Some(token);
     (starts_over || connections.cluster_session(token).cluster_observations.refresh_found_no_quorum())
-        .then(|| Warning::V2ApiKeysWouldBeLost.into())
+        .then(warnings::v2_keys_lost)
 }

@@ -1,7 +1,7 @@
 //! The plan's checks of a change to another minor version, which query the cluster.
 
 use super::refusals::version_change_error;
-use super::warnings::Warning;
+use super::warnings;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, decode_member};
 use crate::backend::etcd::member::versions::change::{V2ApiUsage, V2Search, VersionInspector};
 use crate::config::field::Field;
@@ -53,12 +53,12 @@ impl MemberResource {
             && from.major_minor_patch() < MIN_VERSION_ADVISED_BEFORE_3_6
             && is_first("old patch level")
         {
-            diagnostics.push(Warning::UpgradeFromOldPatchRelease { running_version: from }.into());
+            diagnostics.push(warnings::upgrade_from_old_patch(from));
         }
         if !is_downgrade && !diagnostics.has_errors() && is_first("no way back") {
             let cluster = &cluster.name;
             let takes_snapshot = [prior, planned].iter().all(|block| !block.get(MEMBER.snapshots()).is_null());
-            diagnostics.push(Warning::IrreversibleUpgrade { cluster, new_version: to, takes_snapshot }.into());
+            diagnostics.push(warnings::upgrade_irreversible(cluster, to, takes_snapshot));
         }
         diagnostics
     }
@@ -93,7 +93,7 @@ impl MemberResource {
                     Some(version_change_error(&VersionRefusal::DowngradeAfterDataConversion { from, to }))
                 }
                 (_, DowngradeReadiness::NotPossible) => {
-                    is_first("downgrade").then(|| Warning::DowngradePlanned { cluster, target_version: to }.into())
+                    is_first("downgrade").then(|| warnings::cluster_downgrade(cluster, to))
                 }
                 _ => None,
             }
@@ -101,14 +101,14 @@ impl MemberResource {
             match inspector.detect_v2_api_usage(V2Search::LogAndSnapshot).await.ok()? {
                 V2ApiUsage::HasKeys => Some(version_change_error(&member.v2_data_refusal(layout))),
                 V2ApiUsage::OldRequestsOrDeletedKeys => {
-                    is_first("v2").then(|| Warning::UpgradeRestartsTwice { cluster }.into())
+                    is_first("v2").then(|| warnings::upgrade_restarts_twice(cluster))
                 }
                 V2ApiUsage::Unused => None,
             }
         } else {
             let api = etcd_client.as_ref()?.member_api(&member.server, ETCD_QUERY_TIMEOUT).await.ok()?;
             let warns = api.auth_enabled(ETCD_QUERY_TIMEOUT).await.ok()? && is_first("upgrade with access control");
-            warns.then(|| Warning::UpgradeWithAccessControl { cluster }.into())
+            warns.then(|| warnings::upgrade_with_access_control(cluster))
         };
         Some(diagnostics.into_iter().collect())
     }

@@ -11,610 +11,461 @@ use crate::etcd::version::{MinorVersion, Version, VersionWarning};
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
-pub(crate) enum Warning<'a> {
-    #[strum(serialize = "member-locked-out")]
-    MemberCannotAccessFiles {
-        server: &'a str,
-        reason: String,
-    },
-    MemberIdsChanged {
-        server: &'a str,
-        advice: String,
-    },
-    MemberFilesUnreadable {
-        server: &'a str,
-        paths: Vec<String>,
-    },
-    KeyExposed {
-        server: &'a str,
-        paths: Vec<String>,
-    },
-    KeyShared {
-        server: &'a str,
-        paths: Vec<String>,
-    },
-    DataInKubeadmDirectory {
-        server: &'a str,
-        cluster: &'a str,
-        has_data: bool,
-        has_snapshots: bool,
-    },
-    #[strum(serialize = "v2-keys-lost")]
-    V2ApiKeysWouldBeLost,
-    #[strum(serialize = "folder-reset-at-boot")]
-    DirPermissionsResetAtBoot {
-        server: &'a str,
-        tmpfiles_rule: crate::host::file_system::tmpfiles_lockout::DirLockoutRule,
-    },
-    /// Another member is much nearer to a majority than the leader. Both are given by server name and round trip to a
-    /// majority in ms. `suggested_leader_networks` is `None` if the cluster has `leader_networks` already.
-    #[strum(serialize = "leader-far")]
-    LeaderFarFromMajority {
-        cluster: &'a str,
-        leader_name_and_round_trip_ms: (&'a str, u32),
-        nearer_member_name_and_round_trip_ms: (&'a str, u32),
-        nearer_member_id: u64,
-        suggested_leader_networks: Option<BTreeSet<&'a str>>,
-    },
-    LeaderTimerToolsMissing {
-        server: &'a str,
-        missing_tools: MissingTimerTools,
-    },
-    CipherSuitesOnlyRsa {
-        suggested_config_line: String,
-    },
-    DownloadToolsMissing {
-        server: &'a str,
-        missing_tools: Vec<&'a str>,
-    },
-    ScheduledSnapshotFailed {
-        server: &'a str,
-        cluster: &'a str,
-        reason: &'a str,
-    },
-    SnapshotDiskNotMounted {
-        server: &'a str,
-        mount_point: &'a str,
-    },
-    #[strum(serialize = "rollback-not-bumped")]
-    RollbackRevisionNotBumped {
-        version: Version,
-    },
-    CompactionBegins {
-        cluster: &'a str,
-    },
-    #[strum(serialize = "checksum-not-pinned")]
-    ReleaseChecksumNotPinned {
-        version: Version,
-        arch: Arch,
-    },
-    #[strum(serialize = "upgrade-irreversible")]
-    IrreversibleUpgrade {
-        cluster: &'a str,
-        new_version: Version,
-        takes_snapshot: bool,
-    },
-    /// The member is gone from its server, but its certificates are still valid. `suggested_tls_config_lines` has the
-    /// lines for the cluster's `tls` that revoke them.
-    #[strum(serialize = "certificates-left-behind")]
-    GoneMembersCertificatesStillValid {
-        server: &'a str,
-        suggested_tls_config_lines: String,
-    },
-    /// The member's database file has more than 80% of the size of its quota.
-    DatabaseNearlyFull {
-        cluster: &'a str,
-        server: &'a str,
-        size_bytes: u64,
-        in_use_bytes: u64,
-        quota_bytes: u64,
-    },
-    #[strum(serialize = "upgrade-from-old-patch")]
-    UpgradeFromOldPatchRelease {
-        running_version: Version,
-    },
-    UpgradeRestartsTwice {
-        cluster: &'a str,
-    },
-    UpgradeWithAccessControl {
-        cluster: &'a str,
-    },
-    #[strum(serialize = "cluster-downgrade")]
-    DowngradePlanned {
-        cluster: &'a str,
-        target_version: Version,
-    },
-    /// The cluster operates at the minor version `target_minor` of a downgrade, but not all members run that version
-    /// yet.
-    DowngradeUnfinished {
-        cluster: &'a str,
-        target_minor: u64,
-    },
-    #[strum(serialize = "founded-beside-snapshots")]
-    BootstrappedEmptyDespiteSnapshots {
-        cluster: &'a str,
-        snapshot_file: &'a str,
-    },
-    #[strum(serialize = "member-restarts")]
-    MemberWillRestart {
-        server: &'a str,
-        reasons: Vec<&'static str>,
-        impact: RestartImpact,
-    },
-    MemberNotObserved {
-        server: &'a str,
-        error: String,
-    },
-    #[strum(serialize = "member-unresponsive")]
-    MemberUnresponsive {
-        server: &'a str,
-        is_voter: bool,
-        others_have_quorum: bool,
-        log_tail: String,
-    },
-    MemberReceivingDatabase {
-        server: &'a str,
-        is_voter: bool,
-        received_bytes: u64,
-    },
-    #[strum(serialize = "member-data-invalid")]
-    MemberDataIsDamagedOrCopied {
-        server: &'a str,
-        repair_advice: String,
-    },
-    #[strum(serialize = "member-data-unconfirmed")]
-    AcceptedDataMayBeStale {
-        server: &'a str,
-        revision: Option<i64>,
-    },
-    #[strum(serialize = "member-not-verified")]
-    MemberStartedButNotVerified {
-        server: &'a str,
-        error: String,
-    },
-    #[strum(serialize = "member-not-changed")]
-    UpdatePostponed {
-        server: &'a str,
-        error: String,
-    },
-    #[strum(serialize = "others-not-verified")]
-    OtherMembersNotVerified {
-        server: &'a str,
-        unverified_members: &'a [String],
-    },
-    #[strum(serialize = "peers-not-connected")]
-    MovedPeersNotDialed {
-        server: &'a str,
-        undialed_peer_descriptions: &'a [String],
-    },
-    #[strum(serialize = "member-forgotten")]
-    MemberOnlyRemovedFromState {
-        server: &'a str,
-        peer_serials_for_tls: Option<String>,
-    },
-    #[strum(serialize = "server-left-behind")]
-    FilesLeftOnServer {
-        server: &'a str,
-        was_last_member: bool,
-        suggested_tls_config_lines: Option<String>,
-        cleanup_command: String,
-        data_dir: String,
-        error: String,
-    },
-    LastMemberStopped {
-        server: &'a str,
-        cluster: &'a str,
-        data_dir: String,
-    },
+pub(crate) fn member_locked_out(server: &str, reason: String) -> Diagnostic {
+    let detail = format!(
+        "On server {server}, {reason}\n\nUntil then the member can't start, and it may exit while it runs. An upgrade of an etcd package or a run of \
+         Puppet, Chef or Salt can do this again: see \"Retire the old installation\" in the guide \"Import and adoption\"."
+    );
+    Diagnostic::warning("member-locked-out", format!("The member on {server} can't reach its files"), detail)
 }
 
-impl From<Warning<'_>> for Diagnostic {
-    fn from(warning: Warning<'_>) -> Self {
-        let code: &'static str = (&warning).into();
-        match warning {
-            Warning::MemberCannotAccessFiles { server, reason } => {
-                let detail = format!(
-                    "On server {server}, {reason}\n\nUntil then the member can't start, and it may exit while it runs. An upgrade of an etcd package or a run of \
-                     Puppet, Chef or Salt can do this again: see \"Retire the old installation\" in the guide \"Import and adoption\"."
-                );
-                Diagnostic::warning(code, format!("The member on {server} can't reach its files"), detail)
-            }
-            Warning::MemberIdsChanged { server, advice } => {
-                let detail =
-                    format!("On server {server}, {advice}. Until then, the provider writes no file of this member.");
-                Diagnostic::warning(code, format!("The member on {server} runs with an old user or group ID"), detail)
-            }
-            Warning::MemberFilesUnreadable { server, paths } => {
-                let detail = format!(
-                    "The owner or mode of {} keeps etcd out, so the member may refuse new connections, and can't start. Run `terraform apply`, \
-                     which repairs that without a restart. Then exempt these files from the tool that changed them.",
-                    paths.join(", ")
-                );
-                Diagnostic::warning(code, format!("etcd on {server} can't read its files"), detail)
-            }
-            Warning::KeyExposed { server, paths } => {
-                let detail = format!(
-                    "The owner or mode of {} lets other users read it. `terraform apply` repairs that, but can't take back a copy. Unless you \
-                     trust every user who could enter that directory, replace the key. For a TLS key, the quick way is to note the serial \
-                     number in the member's `certificate_serials`, delete the `.crt` file next to the key, apply, and then add the old serial \
-                     number to `tls.revoked`. See \"Owners and modes\" in the guide \"Troubleshooting\", or \"Rotate the CAs\" in the guide \"TLS\".",
-                    paths.join(", ")
-                );
-                Diagnostic::warning(code, format!("A secret key on {server} is exposed"), detail)
-            }
-            Warning::KeyShared { server, paths } => {
-                let detail = format!(
-                    "A group or an ACL gives read access to {}. That stays until the provider writes the file again, as it does at a renewal. \
-                     If a program needs to reach etcd, the better way is an `etcd_client_certificate` of its own.",
-                    paths.join(", ")
-                );
-                Diagnostic::warning(code, format!("A secret key on {server} is shared"), detail)
-            }
-            Warning::DataInKubeadmDirectory { server, cluster, has_data, has_snapshots } => {
-                let mut detail = format!(
-                    "kubeadm is installed on {server}, and `kubeadm reset` deletes everything in /var/lib/etcd."
-                );
-                if has_data {
-                    detail += &format!(
-                        " The member's data is there. Set `data_dir` of one member at a time to \"/var/lib/etcd-members/{cluster}\", and run \
-                         `terraform taint` for that member and `terraform apply`. A single-member cluster needs a second server first."
-                    );
-                }
-                if has_snapshots {
-                    detail += &format!(
-                        " The snapshots are there. Set `snapshots.directory` to \"/var/lib/etcd-snapshots/{cluster}\", apply, and move the existing \
-                         snapshots into that directory."
-                    );
-                }
-                Diagnostic::warning(code, format!("kubeadm can delete etcd's data on {server}"), detail)
-            }
-            Warning::V2ApiKeysWouldBeLost => {
-                let detail = "`enable-v2` is on. A recovery or a restore keeps only the keys of the v3 API. If clients use the v2 API, first save \
-                    `/v2/keys/?recursive=true` of a running member, which needs no quorum. Write those keys again afterwards.";
-                Diagnostic::warning(code, "A recovery or a restore loses the keys of the v2 API", detail)
-            }
-            Warning::DirPermissionsResetAtBoot { server, tmpfiles_rule } => Diagnostic::warning(
-                code,
-                format!("A reboot may lock the member on {server} out of its directories"),
-                format!("On server {server}, {tmpfiles_rule}"),
-            ),
-            Warning::LeaderTimerToolsMissing { server, missing_tools } => {
-                let steps = [
-                    (missing_tools.lacks_ss_command, "It lacks `ss`: install the package iproute2 or iproute. "),
-                    (
-                        missing_tools.lacks_etcdctl,
-                        "It lacks `etcdctl` next to etcd: put it into the directory that `binary` names. ",
-                    ),
-                ];
-                let steps: String = steps.iter().filter(|(is_due, _)| *is_due).map(|(_, step)| *step).collect();
-                let detail = format!(
-                    "The member works, but the leadership does not return to `leader_networks` while {server} can't run the timer. {steps}Or remove \
-                     `leader_networks` from the cluster."
-                );
-                Diagnostic::warning(code, format!("The leader timer can't work on {server}"), detail)
-            }
-            Warning::CipherSuitesOnlyRsa { suggested_config_line } => {
-                let detail = format!(
-                    "`cipher-suites` has only suites for RSA keys, but the provider's certificates have ECDSA keys. A client that does not speak TLS \
-                     1.3 can't connect. Put this line into `config`:\n\n  {suggested_config_line}"
-                );
-                Diagnostic::warning(code, "No cipher suite of TLS 1.2 fits the member's certificates", detail)
-                    .at(MEMBER.config())
-            }
-            Warning::DownloadToolsMissing { server, missing_tools } => {
-                let detail = format!(
-                    "The server needs these programs to download and unpack etcd: {}. Unless another resource installs them first, the apply fails at \
-                     this member. Install the programs there, or set `binary.upload` or `binary.host_path`.",
-                    missing_tools.join(", ")
-                );
-                Diagnostic::warning(code, format!("Server {server} can't download etcd yet"), detail)
-                    .at(MEMBER.version())
-            }
-            Warning::ScheduledSnapshotFailed { server, cluster, reason } => {
-                let unit = format!("etcd-snapshot@{cluster}");
-                let reason = if reason.is_empty() {
-                    format!("see `{}`", manual_commands::show_log(&unit))
-                } else {
-                    reason.to_owned()
-                };
-                let detail = format!(
-                    "The last run took no snapshot: {reason}. The newest snapshot stays. Correct the cause, and wait for the next run. With \
-                     systemd, `{}` on the server takes a snapshot at once.",
-                    manual_commands::start(&unit)
-                );
-                Diagnostic::warning(code, format!("The last scheduled snapshot on server {server} failed"), detail)
-                    .at(MEMBER.snapshots())
-            }
-            Warning::SnapshotDiskNotMounted { server, mount_point } => {
-                let detail = format!(
-                    "Nothing is mounted at {mount_point}, where /etc/fstab or a mount unit expects the disk of `snapshots.directory`. The provider creates \
-                     nothing below it, and scheduled snapshots fail. etcd is not affected. Attach the disk, run `mount {mount_point}` on the server as root, \
-                     and apply."
-                );
-                Diagnostic::warning(code, format!("The disk for snapshots on server {server} is not mounted"), detail)
-                    .at(MEMBER.snapshots().directory())
-            }
-            Warning::RollbackRevisionNotBumped { version } => {
-                let detail = format!(
-                    "etcd {version} has no `--bump-revision`, so the cluster will reuse the revisions since the snapshot, and a watch misses those \
-                     writes without an error. After the apply, restart every client that watches. Or first upgrade to etcd 3.4.27, 3.5.10 or later."
-                );
-                Diagnostic::warning(code, "The rollback can't raise the revision", detail).at(MEMBER.version())
-            }
-            Warning::CompactionBegins { cluster } => {
-                let detail = "The members restart one at a time, and then keep 8 hours of history, so that the database does not grow until it is \
-                    full. The current keys stay. To keep all history, or if a client such as Kubernetes compacts, put this into `config` of every \
-                    etcd_member:\n\n  \"auto-compaction-retention\" = \"0\"";
-                Diagnostic::warning(code, format!("Cluster {cluster} begins to compact its history"), detail)
-                    .at(MEMBER.config())
-            }
-            Warning::ReleaseChecksumNotPinned { version, arch } => {
-                let summary = "The checksum of this release has the same source as the release";
-                let detail = format!(
-                    "This provider contains no checksum of etcd {version} for {arch}. The server compares the archive with the SHA256SUMS of that \
-                     release, which come from the same place as the archive. Set binary = {{ sha256 = … }} to compare the archive with a checksum of \
-                     your own, or use a newer version of the provider."
-                );
-                Diagnostic::warning(code, summary, detail).at(MEMBER.version())
-            }
-            Warning::IrreversibleUpgrade { cluster, new_version, takes_snapshot } => {
-                let snapshot = match takes_snapshot {
-                    true => {
-                        "The first running voter with `snapshots` takes one before it stops. If none runs, no snapshot is taken."
-                    }
-                    false => "Take a snapshot of the cluster before you apply.",
-                };
-                let second_restart = if new_version.nearest_known_minor() == MinorVersion::V3_7 {
-                    " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its \
-                     old version, to write a snapshot."
-                } else {
-                    ""
-                };
-                let (from, to) = (new_version.major_minor().1 - 1, new_version.major_minor().1);
-                let downgrade_note = match new_version.nearest_known_minor() {
-                    minor if !minor.can_downgrade() => "After that, a downgrade is not possible",
-                    _ => {
-                        "After that, you can go back only with etcd's downgrade (`allow_downgrade`), which needs all members healthy"
-                    }
-                };
-                let detail = format!(
-                    "When all members run {new_version}, the cluster converts its data, and etcd 3.{from} no longer starts on that data. {downgrade_note}. \
-                     {snapshot}{second_restart} The members are upgraded one at a time."
-                );
-                let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
-                Diagnostic::warning(code, summary, detail).at(MEMBER.version())
-            }
-            Warning::GoneMembersCertificatesStillValid { server, suggested_tls_config_lines } => {
-                let detail = format!(
-                    "The server has no member anymore, but its certificates are still valid. If others may have access to its old disk, add the \
-                     certificates to `tls` of the cluster now, to revoke them, since the state will no longer list them:{suggested_tls_config_lines}The guide \"A server \
-                     that was stolen\" has the steps."
-                );
-                Diagnostic::warning(code, format!("Certificates of server {server} may still exist elsewhere"), detail)
-            }
-            Warning::DatabaseNearlyFull { cluster, server, size_bytes, in_use_bytes, quota_bytes } => {
-                let advice = match in_use_bytes < size_bytes / 2 {
-                    true => "Most of the file is free space.".to_owned(),
-                    false => format!(
-                        "If etcd does not compact yet, set `auto-compaction-retention = \"8h\"` in `config`, or invoke the action etcd_compact. \
-                         If the data itself is that large, set `quota-backend-bytes` to {}.",
-                        quota_bytes.saturating_mul(2)
-                    ),
-                };
-                let detail = format!(
-                    "On server {server} the database file has {size_bytes} bytes of a quota of {quota_bytes}, and {in_use_bytes} bytes are in use. At the quota the \
-                     cluster refuses writes. {advice} To shrink the file, invoke the action etcd_defragment, or run `etcdctl-{cluster} defrag` on one \
-                     server at a time. Do that before you add or replace a member: the leader's file grows with each write while it is sent, so a \
-                     join can raise NOSPACE."
-                );
-                Diagnostic::warning(code, format!("The database of cluster {cluster} is nearly full"), detail)
-                    .at(MEMBER.config())
-            }
-            Warning::UpgradeFromOldPatchRelease { running_version } => {
-                let detail = format!(
-                    "The members run {running_version}. etcd's guide asks for 3.5.32 or later before an upgrade to 3.6. Set `version` to the latest release of 3.5 \
-                     first, and apply. Then upgrade to 3.6 in a second apply."
-                );
-                Diagnostic::warning(code, "Upgrade to a later release of 3.5 first", detail).at(MEMBER.version())
-            }
-            Warning::UpgradeRestartsTwice { cluster } => {
-                let detail = "The members' raft logs contain requests of etcd's v2 API, which 3.6 can't read. So each member first restarts with its \
-                    old version, to write a raft snapshot. If that snapshot contains v2 keys, the apply stops before any member is upgraded. Before you \
-                    apply, make sure that no client uses the v2 API anymore.";
-                Diagnostic::warning(code, format!("The members of cluster {cluster} restart twice"), detail)
-                    .at(MEMBER.version())
-            }
-            Warning::UpgradeWithAccessControl { cluster } => {
-                let detail = "etcd does not support a rolling upgrade from 3.4 to 3.5 with authentication (RBAC) enabled. A password that is set while both \
-                    versions run is empty on the 3.4 members. The provider refuses to set a password during that time. Don't let other clients add users or \
-                    change passwords until all members run 3.5.";
-                Diagnostic::warning(code, format!("Cluster {cluster} is upgraded with authentication enabled"), detail)
-                    .at(MEMBER.version())
-            }
-            Warning::DowngradePlanned { cluster, target_version } => {
-                let detail = format!(
-                    "All members convert their data for etcd {}, and then restart one at a time with {target_version}. Take a snapshot of the cluster before \
-                     you apply, and set the same `version` on all members.",
-                    target_version.nearest_known_minor()
-                );
-                Diagnostic::warning(code, format!("Cluster {cluster} will be downgraded"), detail).at(MEMBER.version())
-            }
-            Warning::LeaderFarFromMajority {
-                cluster,
-                leader_name_and_round_trip_ms: (leader, leader_ms),
-                nearer_member_name_and_round_trip_ms: (nearer, nearer_ms),
-                nearer_member_id,
-                suggested_leader_networks: networks,
-            } => {
-                let lasting_fix = match networks {
-                    Some(networks) => format!(
-                        "To have the leadership return by itself after reboots and crashes, set this in the etcd_cluster:\n\n  leader_networks = {:?}",
-                        Vec::from_iter(networks)
-                    ),
-                    None => format!(
-                        "Once `leader_networks` is applied, a timer moves the leadership while all members are healthy, at most once in five minutes. \
-                         The log of etcd-leader@{cluster}.service on {leader} says what it waits for."
-                    ),
-                };
-                let detail = format!(
-                    "Every write waits for the leader's round trip to a majority. That takes {leader_ms} ms from {leader}, which leads, and {nearer_ms} ms from \
-                     {nearer}. A move fails the writes in flight. To move the leadership now, run as root on {leader}:\n\n  \
-                     etcdctl-{cluster} move-leader {nearer_member_id:x}\n\n{lasting_fix}"
-                );
-                Diagnostic::warning(code, format!("The leader of cluster {cluster} is far from the majority"), detail)
-            }
-            Warning::DowngradeUnfinished { cluster, target_minor } => {
-                let detail = format!(
-                    "The cluster operates at etcd version 3.{target_minor}, but not all members run that version. To finish the downgrade, set `version` \
-                     of all members to a release of 3.{target_minor}, and apply. To stay with the newer version, run as root on a server that still has \
-                     it:\n\n  etcdctl-{cluster} downgrade cancel"
-                );
-                Diagnostic::warning(code, format!("The downgrade of cluster {cluster} is not finished"), detail)
-                    .at(MEMBER.version())
-            }
-            Warning::BootstrappedEmptyDespiteSnapshots { cluster, snapshot_file } => {
-                let detail = format!(
-                    "The bucket has snapshots of another cluster with this name, such as {snapshot_file}. Nothing was restored from them, and this \
-                     cluster deletes none of them. If you meant to restore, run `terraform destroy`, set `restore` of the etcd_cluster, and apply \
-                     again. See \"Restore from a bucket\" in the guide \"All servers are lost\"."
-                );
-                Diagnostic::warning(code, format!("Cluster {cluster} was bootstrapped empty"), detail)
-                    .at(MEMBER.snapshots().s3())
-            }
-            Warning::MemberWillRestart { server, reasons, impact } => {
-                let detail = format!(
-                    "Reason: {}. The members restart one at a time.{}",
-                    reasons.join(", "),
-                    impact.outage_note()
-                );
-                Diagnostic::warning(code, format!("The member on {server} restarts in this apply"), detail)
-            }
-            Warning::MemberNotObserved { server, error } => {
-                let detail = format!("Keeping the last known state. {error}");
-                Diagnostic::warning(code, format!("The state of member {server} could not be read"), detail)
-            }
-            Warning::MemberUnresponsive { server, is_voter, others_have_quorum, log_tail } => {
-                let others = match others_have_quorum {
-                    true => "The other members have a quorum without this member.",
-                    false => {
-                        "The member may be waiting for a quorum: too few of the other servers were reached to tell."
-                    }
-                };
-                let detail = format!(
-                    "{others} `terraform apply` waits for the member and reports more details.{} The last lines of its log:\n{log_tail}",
-                    restored_voter_advice(is_voter)
-                );
-                let summary = format!("The member on server {server} is running but does not respond");
-                Diagnostic::warning(code, summary, detail).at(MEMBER.server())
-            }
-            Warning::MemberReceivingDatabase { server, is_voter, received_bytes } => {
-                let detail = format!(
-                    "{} MB have arrived, and the member responds when it has the rest. Don't restart the member or the leader: the transfer would \
-                     start again. The transfer continues without Terraform, and `terraform apply` waits for it.{}",
-                    received_bytes / 1_000_000,
-                    restored_voter_advice(is_voter)
-                );
-                let summary = format!("The member on server {server} is still receiving the leader's database");
-                Diagnostic::warning(code, summary, detail).at(MEMBER.server())
-            }
-            Warning::MemberDataIsDamagedOrCopied { server, repair_advice } => {
-                let summary = format!("The member on server {server} has damaged or wrong data");
-                Diagnostic::warning(code, summary, repair_advice).at(MEMBER.server())
-            }
-            Warning::AcceptedDataMayBeStale { server, revision } => {
-                let revision_note = match revision {
-                    Some(revision) => format!("The data is at revision {revision}."),
-                    None => "The revision of the data could not be read: `etcdctl-<cluster> endpoint status -w json` on a server prints the \
-                        cluster's revision."
-                        .to_owned(),
-                };
-                let detail = format!(
-                    "The member's data volume was on the server, but its configuration and certificates were not, as on a new machine with the old \
-                     volume. No quorum responded that could confirm that the data is up to date. {revision_note} If the volume is an older copy, later writes may \
-                     be lost, and clients that have seen a higher revision have to be restarted. If the volume is the member's original volume, no \
-                     action is needed."
-                );
-                let summary = format!("The member on server {server} continues with data that no quorum has confirmed");
-                Diagnostic::warning(code, summary, detail).at(MEMBER.data_dir())
-            }
-            Warning::MemberStartedButNotVerified { server, error } => {
-                Diagnostic::warning(code, format!("Member {server} is not verified"), error)
-            }
-            Warning::UpdatePostponed { server, error } => {
-                let detail = format!(
-                    "The server could not be reached, so the member's configuration does not list the cluster's current members yet. The member needs \
-                     that list only to start without data. Apply again when the server responds, to bring the configuration up to date. {error}"
-                );
-                Diagnostic::warning(code, format!("Member {server} was not changed"), detail).at(MEMBER.server())
-            }
-            Warning::OtherMembersNotVerified { server, unverified_members } => {
-                let detail = format!(
-                    "These members of the cluster did not answer before {server} was changed: {}. So the provider could not verify that they and \
-                     {server} reach each other. The cluster has a quorum without them, but tolerates fewer failures. Run `terraform plan` to see the \
-                     state of these members, and bring them back.",
-                    unverified_members.join(", ")
-                );
-                Diagnostic::warning(code, format!("Some members did not answer before {server} was changed"), detail)
-            }
-            Warning::MovedPeersNotDialed { server, undialed_peer_descriptions } => {
-                let summary = format!("Member {server} is not connected to all peers at their new addresses");
-                let detail = format!("Addresses have changed, and {}.", undialed_peer_descriptions.join("; "));
-                Diagnostic::warning(code, summary, detail).at(MEMBER.cluster().servers())
-            }
-            Warning::MemberOnlyRemovedFromState { server, peer_serials_for_tls } => {
-                let revoke = peer_serials_for_tls.map(|lines| {
-                    format!(
-                        " If others may have access to it, add its peer certificates to `tls` of the cluster:{lines}"
-                    )
-                });
-                let detail = format!(
-                    "The cluster's `recovery` lists the server as permanently lost. Keep its machine off, or delete it.{}",
-                    revoke.unwrap_or_default().trim_end()
-                );
-                Diagnostic::warning(code, format!("Member {server} was only removed from the state"), detail)
-                    .at(MEMBER.server())
-            }
-            Warning::FilesLeftOnServer {
-                server,
-                was_last_member,
-                suggested_tls_config_lines,
-                cleanup_command,
-                data_dir,
-                error,
-            } => {
-                let outcome = if was_last_member {
-                    "The member was the last of its cluster. If etcd is running on the server, it was not stopped."
-                } else {
-                    "The member was removed from the cluster. If etcd is still running on the server, it exits when it reaches the other members. The \
-                     removal itself needs no further action."
-                };
-                let revoke = match suggested_tls_config_lines {
-                    Some(listed) => format!(
-                        " If others may have access to the machine or its disk, add the certificates that are not revoked to `tls` of the cluster:{listed}Then rotate the \
-                         CAs (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
-                    ),
-                    None => String::new(),
-                };
-                let detail = format!(
-                    "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {cleanup_command}\n\nNever run that on a new machine at its \
-                     address. The member's data stays in {data_dir}. The server could not be reached: {error}"
-                );
-                Diagnostic::warning(code, format!("The member's files stay on server {server}"), detail)
-                    .at(MEMBER.server())
-            }
-            Warning::LastMemberStopped { server, cluster, data_dir } => {
-                let detail = format!(
-                    "This was the last member of the cluster {cluster}. It was stopped, and its data stays in {data_dir} until the cluster is destroyed. If \
-                     you are destroying the cluster, no action is needed. To keep the cluster, put the member on {server} back into the configuration: it \
-                     then continues with its data. Until then no other member can join."
-                );
-                let summary = format!("The last member of cluster {cluster} is stopped on server {server}");
-                Diagnostic::warning(code, summary, detail).at(MEMBER.server())
-            }
-        }
+pub(crate) fn member_ids_changed(server: &str, advice: String) -> Diagnostic {
+    let detail = format!("On server {server}, {advice}. Until then, the provider writes no file of this member.");
+    let summary = format!("The member on {server} runs with an old user or group ID");
+    Diagnostic::warning("member-ids-changed", summary, detail)
+}
+
+pub(crate) fn member_files_unreadable(server: &str, paths: Vec<String>) -> Diagnostic {
+    let detail = format!(
+        "The owner or mode of {} keeps etcd out, so the member may refuse new connections, and can't start. Run `terraform apply`, \
+         which repairs that without a restart. Then exempt these files from the tool that changed them.",
+        paths.join(", ")
+    );
+    Diagnostic::warning("member-files-unreadable", format!("etcd on {server} can't read its files"), detail)
+}
+
+pub(crate) fn key_exposed(server: &str, paths: Vec<String>) -> Diagnostic {
+    let detail = format!(
+        "The owner or mode of {} lets other users read it. `terraform apply` repairs that, but can't take back a copy. Unless you \
+         trust every user who could enter that directory, replace the key. For a TLS key, the quick way is to note the serial \
+         number in the member's `certificate_serials`, delete the `.crt` file next to the key, apply, and then add the old serial \
+         number to `tls.revoked`. See \"Owners and modes\" in the guide \"Troubleshooting\", or \"Rotate the CAs\" in the guide \"TLS\".",
+        paths.join(", ")
+    );
+    Diagnostic::warning("key-exposed", format!("A secret key on {server} is exposed"), detail)
+}
+
+pub(crate) fn key_shared(server: &str, paths: Vec<String>) -> Diagnostic {
+    let detail = format!(
+        "A group or an ACL gives read access to {}. That stays until the provider writes the file again, as it does at a renewal. \
+         If a program needs to reach etcd, the better way is an `etcd_client_certificate` of its own.",
+        paths.join(", ")
+    );
+    Diagnostic::warning("key-shared", format!("A secret key on {server} is shared"), detail)
+}
+
+pub(crate) fn data_in_kubeadm_directory(
+    server: &str,
+    cluster: &str,
+    has_data: bool,
+    has_snapshots: bool,
+) -> Diagnostic {
+    let mut detail =
+        format!("kubeadm is installed on {server}, and `kubeadm reset` deletes everything in /var/lib/etcd.");
+    if has_data {
+        detail += &format!(
+            " The member's data is there. Set `data_dir` of one member at a time to \"/var/lib/etcd-members/{cluster}\", and run \
+             `terraform taint` for that member and `terraform apply`. A single-member cluster needs a second server first."
+        );
     }
+    if has_snapshots {
+        detail += &format!(
+            " The snapshots are there. Set `snapshots.directory` to \"/var/lib/etcd-snapshots/{cluster}\", apply, and move the existing \
+             snapshots into that directory."
+        );
+    }
+    Diagnostic::warning("data-in-kubeadm-directory", format!("kubeadm can delete etcd's data on {server}"), detail)
+}
+
+pub(crate) fn v2_keys_lost() -> Diagnostic {
+    let detail = "`enable-v2` is on. A recovery or a restore keeps only the keys of the v3 API. If clients use the v2 API, first save \
+        `/v2/keys/?recursive=true` of a running member, which needs no quorum. Write those keys again afterwards.";
+    Diagnostic::warning("v2-keys-lost", "A recovery or a restore loses the keys of the v2 API", detail)
+}
+
+pub(crate) fn folder_reset_at_boot(
+    server: &str,
+    tmpfiles_rule: crate::host::file_system::tmpfiles_lockout::DirLockoutRule,
+) -> Diagnostic {
+    Diagnostic::warning(
+        "folder-reset-at-boot",
+        format!("A reboot may lock the member on {server} out of its directories"),
+        format!("On server {server}, {tmpfiles_rule}"),
+    )
+}
+
+pub(crate) fn leader_timer_tools_missing(server: &str, missing_tools: MissingTimerTools) -> Diagnostic {
+    let steps = [
+        (missing_tools.lacks_ss_command, "It lacks `ss`: install the package iproute2 or iproute. "),
+        (
+            missing_tools.lacks_etcdctl,
+            "It lacks `etcdctl` next to etcd: put it into the directory that `binary` names. ",
+        ),
+    ];
+    let steps: String = steps.iter().filter(|(is_due, _)| *is_due).map(|(_, step)| *step).collect();
+    let detail = format!(
+        "The member works, but the leadership does not return to `leader_networks` while {server} can't run the timer. {steps}Or remove \
+         `leader_networks` from the cluster."
+    );
+    Diagnostic::warning("leader-timer-tools-missing", format!("The leader timer can't work on {server}"), detail)
+}
+
+pub(crate) fn cipher_suites_only_rsa(suggested_config_line: String) -> Diagnostic {
+    let detail = format!(
+        "`cipher-suites` has only suites for RSA keys, but the provider's certificates have ECDSA keys. A client that does not speak TLS \
+         1.3 can't connect. Put this line into `config`:\n\n  {suggested_config_line}"
+    );
+    Diagnostic::warning("cipher-suites-only-rsa", "No cipher suite of TLS 1.2 fits the member's certificates", detail)
+        .at(MEMBER.config())
+}
+
+pub(crate) fn download_tools_missing(server: &str, missing_tools: Vec<&str>) -> Diagnostic {
+    let detail = format!(
+        "The server needs these programs to download and unpack etcd: {}. Unless another resource installs them first, the apply fails at \
+         this member. Install the programs there, or set `binary.upload` or `binary.host_path`.",
+        missing_tools.join(", ")
+    );
+    Diagnostic::warning("download-tools-missing", format!("Server {server} can't download etcd yet"), detail)
+        .at(MEMBER.version())
+}
+
+pub(crate) fn scheduled_snapshot_failed(server: &str, cluster: &str, reason: &str) -> Diagnostic {
+    let unit = format!("etcd-snapshot@{cluster}");
+    let reason =
+        if reason.is_empty() { format!("see `{}`", manual_commands::show_log(&unit)) } else { reason.to_owned() };
+    let detail = format!(
+        "The last run took no snapshot: {reason}. The newest snapshot stays. Correct the cause, and wait for the next run. With \
+         systemd, `{}` on the server takes a snapshot at once.",
+        manual_commands::start(&unit)
+    );
+    let summary = format!("The last scheduled snapshot on server {server} failed");
+    Diagnostic::warning("scheduled-snapshot-failed", summary, detail).at(MEMBER.snapshots())
+}
+
+pub(crate) fn snapshot_disk_not_mounted(server: &str, mount_point: &str) -> Diagnostic {
+    let detail = format!(
+        "Nothing is mounted at {mount_point}, where /etc/fstab or a mount unit expects the disk of `snapshots.directory`. The provider creates \
+         nothing below it, and scheduled snapshots fail. etcd is not affected. Attach the disk, run `mount {mount_point}` on the server as root, \
+         and apply."
+    );
+    let summary = format!("The disk for snapshots on server {server} is not mounted");
+    Diagnostic::warning("snapshot-disk-not-mounted", summary, detail).at(MEMBER.snapshots().directory())
+}
+
+pub(crate) fn rollback_not_bumped(version: Version) -> Diagnostic {
+    let detail = format!(
+        "etcd {version} has no `--bump-revision`, so the cluster will reuse the revisions since the snapshot, and a watch misses those \
+         writes without an error. After the apply, restart every client that watches. Or first upgrade to etcd 3.4.27, 3.5.10 or later."
+    );
+    Diagnostic::warning("rollback-not-bumped", "The rollback can't raise the revision", detail).at(MEMBER.version())
+}
+
+pub(crate) fn compaction_begins(cluster: &str) -> Diagnostic {
+    let detail = "The members restart one at a time, and then keep 8 hours of history, so that the database does not grow until it is \
+        full. The current keys stay. To keep all history, or if a client such as Kubernetes compacts, put this into `config` of every \
+        etcd_member:\n\n  \"auto-compaction-retention\" = \"0\"";
+    Diagnostic::warning("compaction-begins", format!("Cluster {cluster} begins to compact its history"), detail)
+        .at(MEMBER.config())
+}
+
+pub(crate) fn checksum_not_pinned(version: Version, arch: Arch) -> Diagnostic {
+    let summary = "The checksum of this release has the same source as the release";
+    let detail = format!(
+        "This provider contains no checksum of etcd {version} for {arch}. The server compares the archive with the SHA256SUMS of that \
+         release, which come from the same place as the archive. Set binary = {{ sha256 = … }} to compare the archive with a checksum of \
+         your own, or use a newer version of the provider."
+    );
+    Diagnostic::warning("checksum-not-pinned", summary, detail).at(MEMBER.version())
+}
+
+pub(crate) fn upgrade_irreversible(cluster: &str, new_version: Version, takes_snapshot: bool) -> Diagnostic {
+    let snapshot = match takes_snapshot {
+        true => {
+            "The first running voter with `snapshots` takes one before it stops. If none runs, no snapshot is taken."
+        }
+        false => "Take a snapshot of the cluster before you apply.",
+    };
+    let second_restart = if new_version.nearest_known_minor() == MinorVersion::V3_7 {
+        " A member whose log still has entries of etcd 3.5 restarts twice. The first restart is with its \
+         old version, to write a snapshot."
+    } else {
+        ""
+    };
+    let (from, to) = (new_version.major_minor().1 - 1, new_version.major_minor().1);
+    let downgrade_note = match new_version.nearest_known_minor() {
+        minor if !minor.can_downgrade() => "After that, a downgrade is not possible",
+        _ => {
+            "After that, you can go back only with etcd's downgrade (`allow_downgrade`), which needs all members healthy"
+        }
+    };
+    let detail = format!(
+        "When all members run {new_version}, the cluster converts its data, and etcd 3.{from} no longer starts on that data. {downgrade_note}. \
+         {snapshot}{second_restart} The members are upgraded one at a time."
+    );
+    let summary = format!("Cluster {cluster} converts its data from etcd 3.{from} to 3.{to}");
+    Diagnostic::warning("upgrade-irreversible", summary, detail).at(MEMBER.version())
+}
+
+/// The member is gone from its server, but its certificates are still valid. `suggested_tls_config_lines` has the lines
+/// for the cluster's `tls` that revoke them.
+pub(crate) fn certificates_left_behind(server: &str, suggested_tls_config_lines: String) -> Diagnostic {
+    let detail = format!(
+        "The server has no member anymore, but its certificates are still valid. If others may have access to its old disk, add the \
+         certificates to `tls` of the cluster now, to revoke them, since the state will no longer list them:{suggested_tls_config_lines}The guide \"A server \
+         that was stolen\" has the steps."
+    );
+    let summary = format!("Certificates of server {server} may still exist elsewhere");
+    Diagnostic::warning("certificates-left-behind", summary, detail)
+}
+
+/// The member's database file has more than 80% of the size of its quota.
+pub(crate) fn database_nearly_full(
+    cluster: &str,
+    server: &str,
+    size_bytes: u64,
+    in_use_bytes: u64,
+    quota_bytes: u64,
+) -> Diagnostic {
+    let advice = match in_use_bytes < size_bytes / 2 {
+        true => "Most of the file is free space.".to_owned(),
+        false => format!(
+            "If etcd does not compact yet, set `auto-compaction-retention = \"8h\"` in `config`, or invoke the action etcd_compact. \
+             If the data itself is that large, set `quota-backend-bytes` to {}.",
+            quota_bytes.saturating_mul(2)
+        ),
+    };
+    let detail = format!(
+        "On server {server} the database file has {size_bytes} bytes of a quota of {quota_bytes}, and {in_use_bytes} bytes are in use. At the quota the \
+         cluster refuses writes. {advice} To shrink the file, invoke the action etcd_defragment, or run `etcdctl-{cluster} defrag` on one \
+         server at a time. Do that before you add or replace a member: the leader's file grows with each write while it is sent, so a \
+         join can raise NOSPACE."
+    );
+    Diagnostic::warning("database-nearly-full", format!("The database of cluster {cluster} is nearly full"), detail)
+        .at(MEMBER.config())
+}
+
+pub(crate) fn upgrade_from_old_patch(running_version: Version) -> Diagnostic {
+    let detail = format!(
+        "The members run {running_version}. etcd's guide asks for 3.5.32 or later before an upgrade to 3.6. Set `version` to the latest release of 3.5 \
+         first, and apply. Then upgrade to 3.6 in a second apply."
+    );
+    Diagnostic::warning("upgrade-from-old-patch", "Upgrade to a later release of 3.5 first", detail)
+        .at(MEMBER.version())
+}
+
+pub(crate) fn upgrade_restarts_twice(cluster: &str) -> Diagnostic {
+    let detail = "The members' raft logs contain requests of etcd's v2 API, which 3.6 can't read. So each member first restarts with its \
+        old version, to write a raft snapshot. If that snapshot contains v2 keys, the apply stops before any member is upgraded. Before you \
+        apply, make sure that no client uses the v2 API anymore.";
+    Diagnostic::warning("upgrade-restarts-twice", format!("The members of cluster {cluster} restart twice"), detail)
+        .at(MEMBER.version())
+}
+
+pub(crate) fn upgrade_with_access_control(cluster: &str) -> Diagnostic {
+    let detail = "etcd does not support a rolling upgrade from 3.4 to 3.5 with authentication (RBAC) enabled. A password that is set while both \
+        versions run is empty on the 3.4 members. The provider refuses to set a password during that time. Don't let other clients add users or \
+        change passwords until all members run 3.5.";
+    let summary = format!("Cluster {cluster} is upgraded with authentication enabled");
+    Diagnostic::warning("upgrade-with-access-control", summary, detail).at(MEMBER.version())
+}
+
+pub(crate) fn cluster_downgrade(cluster: &str, target_version: Version) -> Diagnostic {
+    let detail = format!(
+        "All members convert their data for etcd {}, and then restart one at a time with {target_version}. Take a snapshot of the cluster before \
+         you apply, and set the same `version` on all members.",
+        target_version.nearest_known_minor()
+    );
+    Diagnostic::warning("cluster-downgrade", format!("Cluster {cluster} will be downgraded"), detail)
+        .at(MEMBER.version())
+}
+
+/// Another member is much nearer to a majority than the leader. Both are given by server name and round trip to a
+/// majority in ms. `suggested_leader_networks` is `None` if the cluster has `leader_networks` already.
+pub(crate) fn leader_far(
+    cluster: &str,
+    (leader, leader_ms): (&str, u32),
+    (nearer, nearer_ms): (&str, u32),
+    nearer_member_id: u64,
+    networks: Option<BTreeSet<&str>>,
+) -> Diagnostic {
+    let lasting_fix = match networks {
+        Some(networks) => format!(
+            "To have the leadership return by itself after reboots and crashes, set this in the etcd_cluster:\n\n  leader_networks = {:?}",
+            Vec::from_iter(networks)
+        ),
+        None => format!(
+            "Once `leader_networks` is applied, a timer moves the leadership while all members are healthy, at most once in five minutes. \
+             The log of etcd-leader@{cluster}.service on {leader} says what it waits for."
+        ),
+    };
+    let detail = format!(
+        "Every write waits for the leader's round trip to a majority. That takes {leader_ms} ms from {leader}, which leads, and {nearer_ms} ms from \
+         {nearer}. A move fails the writes in flight. To move the leadership now, run as root on {leader}:\n\n  \
+         etcdctl-{cluster} move-leader {nearer_member_id:x}\n\n{lasting_fix}"
+    );
+    Diagnostic::warning("leader-far", format!("The leader of cluster {cluster} is far from the majority"), detail)
+}
+
+/// The cluster operates at the minor version `target_minor` of a downgrade, but not all members run that version yet.
+pub(crate) fn downgrade_unfinished(cluster: &str, target_minor: u64) -> Diagnostic {
+    let detail = format!(
+        "The cluster operates at etcd version 3.{target_minor}, but not all members run that version. To finish the downgrade, set `version` \
+         of all members to a release of 3.{target_minor}, and apply. To stay with the newer version, run as root on a server that still has \
+         it:\n\n  etcdctl-{cluster} downgrade cancel"
+    );
+    Diagnostic::warning("downgrade-unfinished", format!("The downgrade of cluster {cluster} is not finished"), detail)
+        .at(MEMBER.version())
+}
+
+pub(crate) fn founded_beside_snapshots(cluster: &str, snapshot_file: &str) -> Diagnostic {
+    let detail = format!(
+        "The bucket has snapshots of another cluster with this name, such as {snapshot_file}. Nothing was restored from them, and this \
+         cluster deletes none of them. If you meant to restore, run `terraform destroy`, set `restore` of the etcd_cluster, and apply \
+         again. See \"Restore from a bucket\" in the guide \"All servers are lost\"."
+    );
+    Diagnostic::warning("founded-beside-snapshots", format!("Cluster {cluster} was bootstrapped empty"), detail)
+        .at(MEMBER.snapshots().s3())
+}
+
+pub(crate) fn member_restarts(server: &str, reasons: Vec<&'static str>, impact: RestartImpact) -> Diagnostic {
+    let detail = format!("Reason: {}. The members restart one at a time.{}", reasons.join(", "), impact.outage_note());
+    Diagnostic::warning("member-restarts", format!("The member on {server} restarts in this apply"), detail)
+}
+
+pub(crate) fn member_not_observed(server: &str, error: String) -> Diagnostic {
+    let detail = format!("Keeping the last known state. {error}");
+    Diagnostic::warning("member-not-observed", format!("The state of member {server} could not be read"), detail)
+}
+
+pub(crate) fn member_unresponsive(
+    server: &str,
+    is_voter: bool,
+    others_have_quorum: bool,
+    log_tail: String,
+) -> Diagnostic {
+    let others = match others_have_quorum {
+        true => "The other members have a quorum without this member.",
+        false => "The member may be waiting for a quorum: too few of the other servers were reached to tell.",
+    };
+    let detail = format!(
+        "{others} `terraform apply` waits for the member and reports more details.{} The last lines of its log:\n{log_tail}",
+        restored_voter_advice(is_voter)
+    );
+    let summary = format!("The member on server {server} is running but does not respond");
+    Diagnostic::warning("member-unresponsive", summary, detail).at(MEMBER.server())
+}
+
+pub(crate) fn member_receiving_database(server: &str, is_voter: bool, received_bytes: u64) -> Diagnostic {
+    let detail = format!(
+        "{} MB have arrived, and the member responds when it has the rest. Don't restart the member or the leader: the transfer would \
+         start again. The transfer continues without Terraform, and `terraform apply` waits for it.{}",
+        received_bytes / 1_000_000,
+        restored_voter_advice(is_voter)
+    );
+    let summary = format!("The member on server {server} is still receiving the leader's database");
+    Diagnostic::warning("member-receiving-database", summary, detail).at(MEMBER.server())
+}
+
+pub(crate) fn member_data_invalid(server: &str, repair_advice: String) -> Diagnostic {
+    let summary = format!("The member on server {server} has damaged or wrong data");
+    Diagnostic::warning("member-data-invalid", summary, repair_advice).at(MEMBER.server())
+}
+
+pub(crate) fn member_data_unconfirmed(server: &str, revision: Option<i64>) -> Diagnostic {
+    let revision_note = match revision {
+        Some(revision) => format!("The data is at revision {revision}."),
+        None => "The revision of the data could not be read: `etcdctl-<cluster> endpoint status -w json` on a server prints the \
+            cluster's revision."
+            .to_owned(),
+    };
+    let detail = format!(
+        "The member's data volume was on the server, but its configuration and certificates were not, as on a new machine with the old \
+         volume. No quorum responded that could confirm that the data is up to date. {revision_note} If the volume is an older copy, later writes may \
+         be lost, and clients that have seen a higher revision have to be restarted. If the volume is the member's original volume, no \
+         action is needed."
+    );
+    let summary = format!("The member on server {server} continues with data that no quorum has confirmed");
+    Diagnostic::warning("member-data-unconfirmed", summary, detail).at(MEMBER.data_dir())
+}
+
+pub(crate) fn member_not_verified(server: &str, error: String) -> Diagnostic {
+    Diagnostic::warning("member-not-verified", format!("Member {server} is not verified"), error)
+}
+
+pub(crate) fn member_not_changed(server: &str, error: String) -> Diagnostic {
+    let detail = format!(
+        "The server could not be reached, so the member's configuration does not list the cluster's current members yet. The member needs \
+         that list only to start without data. Apply again when the server responds, to bring the configuration up to date. {error}"
+    );
+    Diagnostic::warning("member-not-changed", format!("Member {server} was not changed"), detail).at(MEMBER.server())
+}
+
+pub(crate) fn others_not_verified(server: &str, unverified_members: &[String]) -> Diagnostic {
+    let detail = format!(
+        "These members of the cluster did not answer before {server} was changed: {}. So the provider could not verify that they and \
+         {server} reach each other. The cluster has a quorum without them, but tolerates fewer failures. Run `terraform plan` to see the \
+         state of these members, and bring them back.",
+        unverified_members.join(", ")
+    );
+    let summary = format!("Some members did not answer before {server} was changed");
+    Diagnostic::warning("others-not-verified", summary, detail)
+}
+
+pub(crate) fn peers_not_connected(server: &str, undialed_peer_descriptions: &[String]) -> Diagnostic {
+    let summary = format!("Member {server} is not connected to all peers at their new addresses");
+    let detail = format!("Addresses have changed, and {}.", undialed_peer_descriptions.join("; "));
+    Diagnostic::warning("peers-not-connected", summary, detail).at(MEMBER.cluster().servers())
+}
+
+pub(crate) fn member_forgotten(server: &str, peer_serials_for_tls: Option<String>) -> Diagnostic {
+    let revoke = peer_serials_for_tls.map(|lines| {
+        format!(" If others may have access to it, add its peer certificates to `tls` of the cluster:{lines}")
+    });
+    let detail = format!(
+        "The cluster's `recovery` lists the server as permanently lost. Keep its machine off, or delete it.{}",
+        revoke.unwrap_or_default().trim_end()
+    );
+    Diagnostic::warning("member-forgotten", format!("Member {server} was only removed from the state"), detail)
+        .at(MEMBER.server())
+}
+
+pub(crate) fn server_left_behind(
+    server: &str,
+    was_last_member: bool,
+    suggested_tls_config_lines: Option<String>,
+    cleanup_command: String,
+    data_dir: String,
+    error: String,
+) -> Diagnostic {
+    let outcome = if was_last_member {
+        "The member was the last of its cluster. If etcd is running on the server, it was not stopped."
+    } else {
+        "The member was removed from the cluster. If etcd is still running on the server, it exits when it reaches the other members. The \
+         removal itself needs no further action."
+    };
+    let revoke = match suggested_tls_config_lines {
+        Some(listed) => format!(
+            " If others may have access to the machine or its disk, add the certificates that are not revoked to `tls` of the cluster:{listed}Then rotate the \
+             CAs (`tls.ca_rotation`). The guide \"A server that was stolen\" has the steps."
+        ),
+        None => String::new(),
+    };
+    let detail = format!(
+        "{outcome}{revoke} If the machine ever comes back, run there as root:\n\n  {cleanup_command}\n\nNever run that on a new machine at its \
+         address. The member's data stays in {data_dir}. The server could not be reached: {error}"
+    );
+    Diagnostic::warning("server-left-behind", format!("The member's files stay on server {server}"), detail)
+        .at(MEMBER.server())
+}
+
+pub(crate) fn last_member_stopped(server: &str, cluster: &str, data_dir: String) -> Diagnostic {
+    let detail = format!(
+        "This was the last member of the cluster {cluster}. It was stopped, and its data stays in {data_dir} until the cluster is destroyed. If \
+         you are destroying the cluster, no action is needed. To keep the cluster, put the member on {server} back into the configuration: it \
+         then continues with its data. Until then no other member can join."
+    );
+    let summary = format!("The last member of cluster {cluster} is stopped on server {server}");
+    Diagnostic::warning("last-member-stopped", summary, detail).at(MEMBER.server())
 }
 
 pub(super) fn version_warning_to_diagnostic(warning: &VersionWarning) -> Diagnostic {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
-use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::warnings;
 use crate::blocks::keys_and_auth::{
     AccessError, REFRESH_TIMEOUT, TargetCluster, delete_or_forget, import, is_auth_enabled, plan_destroy,
     plan_id_and_replacement, refresh_response, send_auth_calls,
@@ -185,7 +185,7 @@ impl Resource for RoleResource {
         if permissions::has_unrepresentable_key_range(response.state.get(ROLE.permissions())) {
             let cluster = response.state.known(ROLE.cluster().name()).unwrap_or_default();
             let role = &role_name(&response.state);
-            response.diagnostics.push(AccessWarning::UnrepresentablePermission { cluster, role }.into());
+            response.diagnostics.push(warnings::access_permission_not_text(cluster, role));
         }
         response
     }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::refusals::ServerRefusal;
+use super::refusals as server_refusals;
 use crate::config::model::server::{self as model, ServerModel};
 use crate::config::refusals;
 use crate::config::schema::server::SERVER;
@@ -21,13 +21,13 @@ pub(super) fn check_host_facts(server: &ServerModel, facts: &HostFacts) -> Diagn
     if private_address.is_some_and(|address| !facts.addresses.contains(&address)) {
         let address = &server.private_address;
         let actual_addresses = &facts.addresses;
-        diagnostics.push(ServerRefusal::PrivateAddressNotOnMachine { server: name, address, actual_addresses }.into());
+        diagnostics.push(server_refusals::server_address_missing(name, address, actual_addresses));
     }
     if !facts.supports_tcp_tunnels {
-        diagnostics.push(refusals::SharedRefusal::SshForwardingDisabled { server: name }.into());
+        diagnostics.push(refusals::no_tunnels(name));
     }
     if let Some((summary, detail)) = facts.init_system.summary_and_detail_if_unsupported(name) {
-        diagnostics.push(ServerRefusal::InitSystemUnsupported { summary, detail }.into());
+        diagnostics.push(server_refusals::server_init_unsupported(summary, detail));
     }
     diagnostics
 }
@@ -48,6 +48,5 @@ pub(super) fn would_close_terraforms_ssh_link_error(
     lockout_protection::resolve_ssh_route(connections, &mut resolved_server);
     let uses_link = resolved_server.known(SERVER.ssh().port()) == Some(ssh_link_port.into())
         && matches!(resolved_server.known(SERVER.ssh().host()), Some("127.0.0.1" | "localhost"));
-    (uses_link && relay_port(planned)? != Some(ssh_link_port))
-        .then(|| ServerRefusal::WouldCloseTerraformsSshLink { ssh_link_port }.into())
+    (uses_link && relay_port(planned)? != Some(ssh_link_port)).then(|| server_refusals::server_lockout(ssh_link_port))
 }

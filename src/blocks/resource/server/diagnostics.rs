@@ -1,7 +1,6 @@
 //! The errors of a connection to a server.
 
 use crate::config::model::server::ServerModel;
-use crate::config::refusals::RefusalCode;
 use crate::config::schema::server::SERVER;
 use crate::fleet::servers::connections::ConnectionError;
 use crate::host::ConnectError;
@@ -12,12 +11,12 @@ pub(super) fn connection_error_diagnostic(server: &ServerModel, error: &Connecti
     let host_key_path = SERVER.ssh().host_key().to_path();
     let (path, code) = match error {
         ConnectionError::SshConnectFailed(ConnectError::HostKeyChanged { .. }) => {
-            (host_key_path, Some(RefusalCode::HostKeyChanged))
+            (host_key_path, Some("host-key-changed"))
         }
         ConnectionError::SshConnectFailed(ConnectError::HostKeyUnknown { .. }) => {
-            (host_key_path, Some(RefusalCode::HostKeyUnknown))
+            (host_key_path, Some("host-key-unknown"))
         }
-        ConnectionError::SshConnectFailed(_) => (ssh_path, Some(RefusalCode::ServerUnreachable)),
+        ConnectionError::SshConnectFailed(_) => (ssh_path, Some("server-unreached")),
         _ => (ssh_path, None),
     };
     let name = &server.name;
@@ -38,7 +37,7 @@ pub(super) fn connection_error_diagnostic(server: &ServerModel, error: &Connecti
         }
         _ => format!("Server {name} can't be reached"),
     };
-    Diagnostic::error(summary, format_error_chain(error)).at(path).with_default_code(code.map(Into::into))
+    Diagnostic::error(summary, format_error_chain(error)).at(path).with_default_code(code)
 }
 
 pub(super) fn format_error_chain(error: &(dyn std::error::Error + 'static)) -> String {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use crate::config::declare::attributes;
 use crate::config::model::server as model;
 use crate::config::model::server::ServerModel;
-use crate::config::refusals::SharedRefusal;
+use crate::config::refusals as shared_refusals;
 use crate::config::schema::server::{SERVER, configurable_attributes};
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
 use crate::fleet::servers::connection_record::SshAccessDenial;
@@ -33,7 +33,6 @@ use crate::plugin::schema::{Attribute, Schema};
 use crate::plugin::value::{Value, from_value};
 use checks::{check_host_facts, would_close_terraforms_ssh_link_error};
 use machine_identity::StoredMachineIdentity;
-use warnings::Warning;
 
 /// How long a new machine may take to become reachable, if `timeouts.create` is not set.
 const DEFAULT_CREATE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -106,8 +105,8 @@ impl ServerResource {
         if !machine.facts.supports_tcp_tunnels {
             self.connections.record_ssh_access_denial(&server, SshAccessDenial::TcpForwardingDisabled);
             if self.connections.allows_unreachable() {
-                let error = Diagnostic::from(SharedRefusal::SshForwardingDisabled { server: &server.name });
-                diagnostics.push(Warning::SshForwardingDisabled(error).into());
+                let error = shared_refusals::no_tunnels(&server.name);
+                diagnostics.push(warnings::no_tunnels(error));
             }
         }
         Ok(ReadResponse {
@@ -159,7 +158,7 @@ impl ServerResource {
         let prior_identity = StoredMachineIdentity::decode(&request.private).filter(|_| !prior.is_null());
         let is_new = prior_identity.as_ref() != Some(&identity) || model::has_another_instance_id(prior, planned);
         if is_new && prior_identity.is_some() && !may_be_new {
-            diagnostics.push(Warning::MachineReplaced { server: &server.name }.into());
+            diagnostics.push(warnings::machine_replaced(&server.name));
         }
 
         let revision = if is_new {
@@ -232,7 +231,7 @@ impl Resource for ServerResource {
         model::to_topology_server(config, &Path::root(), &mut diagnostics);
         let is_reachable = matches!(config.get(SERVER.outbound_only()), Value::Null | Value::Bool(false));
         if is_reachable && config.known(SERVER.ssh_link()) == Some(true) {
-            diagnostics.push(Warning::SshLinkIgnoredWithoutOutboundOnly.into());
+            diagnostics.push(warnings::ssh_link_ignored());
         }
         diagnostics
     }

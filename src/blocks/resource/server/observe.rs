@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use super::diagnostics::{connection_error_diagnostic, format_error_chain};
-use super::refusals::ServerRefusal;
-use super::warnings::Warning;
+use super::refusals;
+use super::warnings;
 use super::{REFRESH_TIMEOUT, SERVER_RESOURCE, ServerResource};
 use crate::config::model::server::ServerModel;
 use crate::config::schema::server::SERVER;
@@ -48,7 +48,7 @@ impl ServerResource {
             }
             if Instant::now() > deadline {
                 let name = &server.name;
-                return Err(ServerRefusal::CloudInitUnfinished { server: name, timeout }.into());
+                return Err(refusals::server_cloud_init_unfinished(name, timeout));
             }
             self.connections
                 .sleep_unless_stopped(CLOUD_INIT_POLL_INTERVAL)
@@ -90,7 +90,7 @@ impl ServerResource {
             };
             return Err(unobserved_server.report_connection_error(&error));
         }
-        self.observe(server, None).await.map_err(|error| Diagnostic::from(Warning::ServerNotObserved(error)).into())
+        self.observe(server, None).await.map_err(|error| warnings::server_not_observed(error).into())
     }
 }
 
@@ -107,7 +107,7 @@ impl ObservedMachine {
             return Diagnostics::new();
         }
         let name = &server.name;
-        Diagnostic::from(Warning::HostKeyNotChecked { server: name, unusable_known_hosts_lines }).into()
+        warnings::host_key_not_checked(name, unusable_known_hosts_lines).into()
     }
 
     pub(super) fn into_state(self, mut state: Value, server: &ServerModel) -> Value {

@@ -1,7 +1,7 @@
 //! Plans a server: which of its facts stay, and which the apply reads again.
 
 use super::machine_identity::StoredMachineIdentity;
-use super::warnings::Warning;
+use super::warnings;
 use super::{DEFAULT_CREATE_TIMEOUT, REFRESH_TIMEOUT, SERVER_RESOURCE, ServerResource, UPDATE_CONNECT_TIMEOUT};
 use crate::config::model::server::{self as model, ServerModel};
 use crate::config::schema::server::SERVER;
@@ -87,7 +87,7 @@ impl ServerResource {
             .await?;
         let create_timeout =
             timeouts::valid_timeout_or_default(config, SERVER_RESOURCE.timeouts().create(), DEFAULT_CREATE_TIMEOUT);
-        Some(Warning::SshPortClosed { server, address, create_timeout }.into())
+        Some(warnings::server_port_closed(server, address, create_timeout))
     }
 
     /// Connects to the server, and returns whether it is a different machine than its private state records. A machine
@@ -123,7 +123,7 @@ impl ServerResource {
             Err(_) => return false,
         };
         let name = &server.name;
-        diagnostics.push(Warning::MachineIdentityNotChecked { server: name, error }.into());
+        diagnostics.push(warnings::machine_not_checked(name, error));
         false
     }
 }

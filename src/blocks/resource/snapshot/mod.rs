@@ -28,7 +28,6 @@ use crate::plugin::value::{Value, from_value};
 use crate::store::checksum::local_checksum;
 use crate::store::destination::SnapshotDestination;
 use crate::store::fixed_path::series_file;
-use warnings::Warning;
 
 /// How long a snapshot may take, if `timeouts` does not set it.
 const DEFAULT_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -74,7 +73,7 @@ impl SnapshotResource {
             None => !file_matches_sha256(&local_path(file), request.prior.get(SNAPSHOT.sha256())),
         });
         if is_overwritten {
-            return Ok(Diagnostic::from(Warning::OverwrittenFileNotDeleted { file }).into());
+            return Ok(warnings::snapshot_file_not_deleted(file).into());
         }
         self.set_pruning(&request.prior, Pruning::Allowed).await?;
         store.delete(file).await?;
@@ -147,7 +146,7 @@ impl SnapshotResource {
                 let release_result = self.set_pruning(&request.prior, Pruning::Allowed).await;
                 if let Err(error) = self.set_pruning(&state, Pruning::Forbidden).await {
                     let file = &snapshot.file;
-                    diagnostics.push(Warning::FileNotProtectedFromPruning { file, error }.into());
+                    diagnostics.push(warnings::snapshot_not_protected(file, error));
                 }
 
                 let prune_result = self.prune(&model, &destination, &snapshot.file).await;
@@ -209,7 +208,7 @@ impl Resource for SnapshotResource {
             Ok(Some(metadata)) => Some(metadata.size) == size,
             // An outage of the store must not block the repair of a cluster.
             Err(error) => {
-                diagnostics.push(Warning::FileUnreadableDuringRefresh { file, error }.into());
+                diagnostics.push(warnings::snapshot_not_checked(file, error));
                 true
             }
         };

@@ -3,7 +3,7 @@
 use super::{password_record, role_names, user_name};
 use crate::blocks::keys_and_auth::create_or_update::cluster_data_was_replaced;
 use crate::blocks::keys_and_auth::ownership_claims::EntityOwnershipClaim;
-use crate::blocks::keys_and_auth::warnings::AccessWarning;
+use crate::blocks::keys_and_auth::warnings;
 use crate::blocks::keys_and_auth::{
     AccessError, MembersOn34, REFRESH_TIMEOUT, TargetCluster, is_auth_enabled, send_auth_calls,
 };
@@ -65,10 +65,10 @@ pub(super) async fn write_user(
 
     let user = &desired.name;
     Ok(match step {
-        PasswordStep::SetAndWarn => Some(AccessWarning::PasswordSetAgain { user }.into()),
-        PasswordStep::KeepAndWarn => Some(AccessWarning::PasswordNotSet { user }.into()),
-        PasswordStep::KeepRevived => Some(AccessWarning::PasswordRevived { user }.into()),
-        PasswordStep::Keep if owner == Owner::OtherTerraformObject => Some(AccessWarning::UserTaken { user }.into()),
+        PasswordStep::SetAndWarn => Some(warnings::access_password_set_again(user)),
+        PasswordStep::KeepAndWarn => Some(warnings::access_password_not_set(user)),
+        PasswordStep::KeepRevived => Some(warnings::access_password_revived(user)),
+        PasswordStep::Keep if owner == Owner::OtherTerraformObject => Some(warnings::access_user_taken(user)),
         PasswordStep::Keep | PasswordStep::Record | PasswordStep::Set => None,
     })
 }

@@ -6,31 +6,31 @@ use crate::membership::data::unmounted_disk;
 use crate::membership::k3s::K3sStartRefusal;
 use crate::membership::quorum;
 
-#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "founding-")]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum BootstrapRefusal {
+    #[strum(serialize = "founding-k3s")]
     K3s(K3sStartRefusal),
-    #[strum(serialize = "unreached")]
+    #[strum(serialize = "founding-unreached")]
     Unreachable(String),
     /// The server already holds data of this cluster in this directory, although this run has not bootstrapped
     /// anything.
-    #[strum(serialize = "holds-data")]
+    #[strum(serialize = "founding-holds-data")]
     HasMemberData(String),
     /// The server holds member data in this directory, and has no token that identifies the cluster.
-    #[strum(serialize = "holds-unknown-data")]
+    #[strum(serialize = "founding-holds-unknown-data")]
     HasUnknownClusterData(String),
     /// Nothing is mounted at this mount point, which is for the member's data.
-    #[strum(serialize = "disk-not-mounted")]
+    #[strum(serialize = "founding-disk-not-mounted")]
     DataDiskUnmounted(String),
     /// The server belongs to a cluster of the same name with this other token.
-    #[strum(serialize = "other-cluster")]
+    #[strum(serialize = "founding-other-cluster")]
     BelongsToOtherCluster(String),
     /// One of the member's ports is in use by the named process.
-    #[strum(serialize = "port-taken")]
+    #[strum(serialize = "founding-port-taken")]
     PortInUse(u16, String),
     /// Some initial members have started but are not a quorum, and the desired servers or peer ports have changed
     /// since.
-    #[strum(serialize = "incomplete")]
+    #[strum(serialize = "founding-incomplete")]
     PartlyBootstrapped {
         /// How many initial members were observed to have started.
         started_count: usize,
@@ -38,7 +38,7 @@ pub enum BootstrapRefusal {
     },
     /// The server's bootstrap permit is gone and it has no data, and too few other members have data or a permit to
     /// reach a quorum.
-    #[strum(serialize = "permit-lost")]
+    #[strum(serialize = "founding-permit-lost")]
     BootstrapPermitLost,
 }
 

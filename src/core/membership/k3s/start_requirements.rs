@@ -2,8 +2,7 @@
 
 use super::cluster_wide_options::ClusterWideOptions;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(prefix = "k3s-")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 pub enum StartRequirement {
     #[error(
         "has data, and no server that was reached has the key file for `secrets-encryption` (/var/lib/rancher/k3s/server/cred/encryption-config.json). \
@@ -13,14 +12,14 @@ pub enum StartRequirement {
          `k3s secrets-encrypt rotate-keys` on one server, and wait until `k3s secrets-encrypt status` shows reencrypt_finished.\n  4. Change \
          `restart_triggers` of the etcd_k3s_servers, and apply.\n\nThis needs k3s v1.33.10, v1.34.6, v1.35.3 or later"
     )]
-    #[strum(serialize = "no-encryption-key")]
+    #[strum(serialize = "k3s-no-encryption-key")]
     SecretsEncryptionKeyFile,
     #[error(
         "can't create a WireGuard interface, so flannel would make k3s and its etcd exit. k3s was not started or restarted. Run `modprobe wireguard` on \
          the server, or install a kernel that has WireGuard (Linux 5.6, RHEL 9). Then apply again. If all nodes share a private \
          network that you trust, you can instead set \"flannel-backend\" = \"vxlan\" in `config` of all servers, which does not encrypt"
     )]
-    #[strum(serialize = "no-wireguard")]
+    #[strum(serialize = "k3s-no-wireguard")]
     WireGuardSupport,
     #[error(
         "has UDP port 51820 in use, and not by flannel-wg, so flannel would make k3s and its etcd exit again and again. k3s was not started or restarted. \
@@ -28,13 +27,13 @@ pub enum StartRequirement {
          again. If all nodes share a private network that you trust, you can instead set \"flannel-backend\" = \"vxlan\" in `config` of all servers, \
          which does not encrypt"
     )]
-    #[strum(serialize = "no-wireguard")]
+    #[strum(serialize = "k3s-no-wireguard")]
     WireGuardPort,
     #[error(
         "has no interface with the name that `flannel-iface` gives, so k3s and its etcd would not start. k3s was not started or restarted. Run `ip \
          -brief address` on the server, and set `flannel-iface` in `config` to one of the listed names. Then apply again"
     )]
-    #[strum(serialize = "no-flannel-interface")]
+    #[strum(serialize = "k3s-no-flannel-interface")]
     FlannelInterfaceExists,
 }
 

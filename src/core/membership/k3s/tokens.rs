@@ -40,8 +40,7 @@ pub struct TokensOnServer {
 }
 
 /// Why the configuration's token is not the cluster's.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "k3s-token-")]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 pub enum TokenMismatch {
     /// The token was rotated on the named server, so the cluster has a newer one.
     #[error(
@@ -49,14 +48,14 @@ pub enum TokenMismatch {
          `token_wo`, and apply. The new token is in /var/lib/rancher/k3s/server/token on that server. If the rotation failed, write the previous token \
          into that file"
     )]
-    #[strum(serialize = "rotated")]
+    #[strum(serialize = "k3s-token-rotated")]
     RotatedOnServer(String),
     /// An earlier apply has replaced this token on the named server.
     #[error(
         "An earlier apply replaced this token on server {0}. This step changed nothing. Put the new token back into the configuration. If the rotation had \
          failed, delete /etc/etcd-k3s/*/former-token on all servers"
     )]
-    #[strum(serialize = "replaced")]
+    #[strum(serialize = "k3s-token-replaced")]
     ReplacedByEarlierApply(String),
     /// No reachable server has stored this token.
     #[error(
@@ -64,7 +63,7 @@ pub enum TokenMismatch {
          that was not reached, bring that server back. Otherwise put the cluster's token back into the configuration, or run `k3s token rotate` on one server first. If this cluster is empty, and is only there for a restore, run \
          `terraform destroy`, and apply again"
     )]
-    #[strum(serialize = "not-rotated")]
+    #[strum(serialize = "k3s-token-not-rotated")]
     UnknownToCluster,
 }
 

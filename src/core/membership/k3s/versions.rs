@@ -10,15 +10,14 @@ const LAST_WITH_ETCD_36: (u32, u32) = (1, 36);
 const FIRST_PATCH_WITH_ETCD_3611: u32 = 2;
 
 /// Why k3s can't change from one version to another.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "k3s-version-")]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 pub enum VersionRefusal {
     /// The new version has an earlier minor version.
     #[error(
         "k3s can't be downgraded to an earlier minor version: the older version could not read what the newer version wrote. If an upgrade \
          controller has raised the version, remove that controller, and set `version` or `install` to the version that runs"
     )]
-    #[strum(serialize = "downgrade")]
+    #[strum(serialize = "k3s-version-downgrade")]
     Downgrade,
     /// The upgrade brings etcd 3.6 before the cluster has run 3.5.26, so removed members would reappear:
     /// <https://github.com/k3s-io/k3s/issues/13485>, <https://etcd.io/blog/2025/zombie_members_upgrade/>.
@@ -26,16 +25,16 @@ pub enum VersionRefusal {
         "k3s v1.34 has etcd 3.6, and removed members reappear unless the cluster has run etcd 3.5.26 first. Install v1.33.8 or a later v1.33 on all \
          servers first"
     )]
-    #[strum(serialize = "source-too-old")]
+    #[strum(serialize = "k3s-version-source-too-old")]
     MustRunEtcd3526First,
     #[error(
         "k3s v1.37 has etcd 3.7, which needs a cluster that has run etcd 3.6.11. Install v1.36.2 or a later v1.36 on all servers first"
     )]
-    #[strum(serialize = "etcd-too-old")]
+    #[strum(serialize = "k3s-version-etcd-too-old")]
     MustRunEtcd3611First,
     /// The upgrade would skip at least one minor version.
     #[error("k3s must be upgraded one minor version at a time. Install {next_minor} on all servers first")]
-    #[strum(serialize = "skips-minor")]
+    #[strum(serialize = "k3s-version-skips-minor")]
     SkipsMinorVersion { next_minor: String },
 }
 

@@ -13,26 +13,25 @@ pub struct MachineRebootInfo {
     pub data_dir_is_on_tmpfs: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "reboot-")]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 pub enum RebootRefusal {
     #[error(
         "the machine also runs {0}, and the action protects only this cluster's quorum. Set `allow_shared_machines = true` to reboot the machine anyway"
     )]
-    #[strum(serialize = "shared-machine")]
+    #[strum(serialize = "reboot-shared-machine")]
     MachineRunsOtherWorkloads(String),
     #[error("its etcd member is not set to start at boot. Run `terraform apply`, then invoke this action again")]
-    #[strum(serialize = "not-enabled")]
+    #[strum(serialize = "reboot-not-enabled")]
     NotEnabledAtBoot,
     #[error("its member's data is in memory (tmpfs), and a reboot would delete it. Move `data_dir` to a disk first")]
-    #[strum(serialize = "data-in-memory")]
+    #[strum(serialize = "reboot-data-in-memory")]
     DataDirOnTmpfs,
     #[error(
         "it is the only responding relay for the SSH links of the `outbound_only` servers. During a reboot, those servers could not reach each other \
          across networks, and the cluster would lose quorum. Add or repair a second server that accepts connections from other networks, then invoke \
          this action again"
     )]
-    #[strum(serialize = "only-relay")]
+    #[strum(serialize = "reboot-only-relay")]
     IsOnlySshRelay,
 }
 

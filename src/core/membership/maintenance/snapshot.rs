@@ -20,18 +20,18 @@ pub struct SnapshotSourceCandidate {
     pub applied_index: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "snapshot-")]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum SnapshotRefusal {
-    #[strum(serialize = "no-member-answers")]
+    #[strum(serialize = "snapshot-no-member-answers")]
     NoMemberResponds,
     /// None of these responding members knows a leader, so their data may be stale.
+    #[strum(serialize = "snapshot-no-quorum")]
     NoQuorum(Vec<String>),
     /// All responding members, which are named here, have corrupt data.
-    #[strum(serialize = "corrupt")]
+    #[strum(serialize = "snapshot-corrupt")]
     AllMembersCorrupt(Vec<String>),
     /// The member that the user named does not respond.
-    #[strum(serialize = "member-unresponsive")]
+    #[strum(serialize = "snapshot-member-unresponsive")]
     RequestedMemberUnresponsive(String),
 }
 

@@ -24,7 +24,7 @@ pub struct JoinPreconditions {
     pub free_bytes: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum JoinRefusal {
     #[strum(serialize = "authority-keys-missing")]
     NoCaKeys,

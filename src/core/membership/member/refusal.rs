@@ -10,65 +10,65 @@ use crate::membership::peers::cuts::CutPair;
 use crate::membership::quorum;
 use crate::membership::remedy::Remedy;
 
-#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "member-")]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum MemberRefusal {
-    #[strum(serialize = "k3s-rule")]
+    #[strum(serialize = "member-k3s-rule")]
     K3s(K3sChangeRefusal),
     /// The data directory holds files that are not this member's.
-    #[strum(serialize = "foreign-data")]
+    #[strum(serialize = "member-foreign-data")]
     ForeignFilesInDataDir,
     /// The member runs, but its write-ahead log was deleted, so it could not start again.
+    #[strum(serialize = "member-wal-deleted")]
     WalDeleted,
     /// Nothing is mounted at this mount point, which is for the member's data.
-    #[strum(serialize = "disk-not-mounted")]
+    #[strum(serialize = "member-disk-not-mounted")]
     DataDiskUnmounted(String),
     /// A disk is mounted at this path, inside data that would have to be renamed.
-    #[strum(serialize = "disk-in-data")]
+    #[strum(serialize = "member-disk-in-data")]
     MountPointInsideData(String),
     /// The server has data but no cluster token. The IDs in the data are not the expected ones, and no quorum can
     /// confirm whose they are.
-    #[strum(serialize = "data-unrecognised")]
+    #[strum(serialize = "member-data-unrecognised")]
     DataIdsDifferAndNoQuorum,
     /// The server has the member's data, and another machine runs the member.
-    #[strum(serialize = "runs-elsewhere")]
+    #[strum(serialize = "member-runs-elsewhere")]
     RunsOnOtherMachine,
     /// The server has member data whose IDs can't be read, and the file with the cluster's token is missing or damaged.
-    #[strum(serialize = "token-missing")]
+    #[strum(serialize = "member-token-missing")]
     TokenAndIdsUnreadable,
     /// The member's data is in this directory, and not in the desired one. There it would start with no data, or with
     /// older data.
-    #[strum(serialize = "data-elsewhere")]
+    #[strum(serialize = "member-data-elsewhere")]
     DataInOtherDirectory(String),
     /// The server belongs to a cluster of this name with another token.
-    #[strum(serialize = "other-cluster")]
+    #[strum(serialize = "member-other-cluster")]
     BelongsToOtherCluster(String),
     /// One of the member's ports is in use by the named process.
-    #[strum(serialize = "port-taken")]
+    #[strum(serialize = "member-port-taken")]
     PortInUse(u16, String),
     /// The member has no permit and no data, and there is no cluster that it could join.
-    #[strum(serialize = "no-cluster")]
+    #[strum(serialize = "member-no-cluster")]
     NoClusterToJoin,
     /// The member has no permit and no data, and no other server of the cluster has data either.
-    #[strum(serialize = "cluster-lost")]
+    #[strum(serialize = "member-cluster-lost")]
     AllDataLost,
     /// The member's data is lost, and too few of the other voters are healthy to remove its old entry from the member
     /// list.
-    #[strum(serialize = "replacement-unsafe")]
+    #[strum(serialize = "member-replacement-unsafe")]
     NoQuorumToRemoveOldMember { other_voters: usize, healthy_other_voters: usize },
     /// Too few voters are healthy for etcd to accept another member.
-    #[strum(serialize = "join-unsafe")]
+    #[strum(serialize = "member-join-unsafe")]
     TooFewHealthyToAddMember { voters: usize, healthy_voters: usize },
     /// The member is to join, but no other member is listed at a peer URL that names its server.
-    #[strum(serialize = "join-unreachable")]
+    #[strum(serialize = "member-join-unreachable")]
     NoPeerToJoinThrough,
-    #[strum(serialize = "unstarted-voter")]
+    #[strum(serialize = "member-unstarted-voter")]
     ManuallyAddedVoterNeverStarted(u64),
     /// The member is to join, but the members of these servers don't listen yet at the addresses that it dials.
-    #[strum(serialize = "join-before-restart")]
+    #[strum(serialize = "member-join-before-restart")]
     PeersMustRestartFirst(Vec<String>),
     /// A restart would leave too few healthy members.
-    #[strum(serialize = "restart-unsafe")]
+    #[strum(serialize = "member-restart-unsafe")]
     RestartWouldLoseQuorum {
         /// The number of all voters, this one included.
         voters: usize,
@@ -76,10 +76,11 @@ pub enum MemberRefusal {
         healthy_other_voters: usize,
     },
     /// No other voter reaches all that would run during the restart.
+    #[strum(serialize = "member-bridges-cut")]
     BridgesCut(CutPair),
     /// A restart would interrupt the quorum of a cluster that has one or two voters, and is planned to have more. Those
     /// have to join first.
-    #[strum(serialize = "restart-before-join")]
+    #[strum(serialize = "member-restart-before-join")]
     NewMembersMustJoinBeforeRestart {
         voters: usize,
         planned_servers: usize,
@@ -87,38 +88,39 @@ pub enum MemberRefusal {
         change_blocks_join: bool,
     },
     /// The voters hold different data.
-    #[strum(serialize = "data-differs")]
+    #[strum(serialize = "member-data-differs")]
     VotersDataDiffers(Box<DataDivergence>),
     /// The members on these servers count other voters than the member list has, and could lead during a restart.
-    #[strum(serialize = "restart-beside-wrong-voters")]
+    #[strum(serialize = "member-restart-beside-wrong-voters")]
     OthersCountWrongVoters(Vec<String>),
     /// The member must restart, but no member reports a leader.
-    #[strum(serialize = "no-quorum")]
+    #[strum(serialize = "member-no-quorum")]
     NoQuorumForRestart,
     /// The cluster had a quorum when this run began, and has none since the members dial each other at new addresses.
-    #[strum(serialize = "new-addresses-lost-quorum")]
+    #[strum(serialize = "member-new-addresses-lost-quorum")]
     QuorumLostAtNewAddresses,
     /// No member reports a leader, so this run started the member with its previous settings and did not apply the
     /// change.
-    #[strum(serialize = "started-unchanged")]
+    #[strum(serialize = "member-started-unchanged")]
     StartedUnchangedWithoutQuorum,
     /// The CA that the member trusts has expired, and the apply that rotates it also changes `version` or `peer_port`.
-    #[strum(serialize = "authority-expired")]
+    #[strum(serialize = "member-authority-expired")]
     ExpiredCaWithVersionOrPortChange,
     /// The member runs at its desired peer URL, but the member list still has another one, and no responding member
     /// reports a leader.
-    #[strum(serialize = "peer-url-change-unfinished")]
+    #[strum(serialize = "member-peer-url-change-unfinished")]
     OldPeerUrlStillListed,
     /// The member runs, but is not in the member list.
-    #[strum(serialize = "not-listed")]
+    #[strum(serialize = "member-not-listed")]
     RunningButNotInMemberList,
     /// The server has the data of another server's member, or another server runs as this member.
-    #[strum(serialize = "data-copied")]
+    #[strum(serialize = "member-data-copied")]
     DataCopiedBetweenServers,
     /// The cluster can't begin its downgrade, or its members have not converted their data yet.
+    #[strum(serialize = "member-downgrade-not-ready")]
     DowngradeNotReady,
     /// The member's data has the format of a minor version that the desired version can't start from.
-    #[strum(serialize = "version-incompatible")]
+    #[strum(serialize = "member-version-incompatible")]
     DataVersionIncompatible {
         /// The desired minor version of etcd: 5 for 3.5.
         desired_minor: u64,
@@ -126,12 +128,13 @@ pub enum MemberRefusal {
         last_run_minor: u64,
     },
     /// The member is to be adopted, but the foreign service that should run it is stopped.
+    #[strum(serialize = "member-foreign-service-stopped")]
     ForeignServiceStopped,
     /// The service from which the members are adopted also runs a member on this server, which was not imported.
-    #[strum(serialize = "not-imported")]
+    #[strum(serialize = "member-not-imported")]
     ForeignMemberNotImported,
     /// The desired minor version is more than one away from that of another member.
-    #[strum(serialize = "version-skew")]
+    #[strum(serialize = "member-version-skew")]
     VersionSkew {
         /// The desired minor version of etcd: 5 for 3.5.
         desired_minor: u64,
@@ -139,7 +142,7 @@ pub enum MemberRefusal {
         other_members_minor: u64,
     },
     /// The member is to join with a minor version that none of the others runs.
-    #[strum(serialize = "join-version-mismatch")]
+    #[strum(serialize = "member-join-version-mismatch")]
     JoinVersionMismatch {
         /// The desired minor version of etcd: 5 for 3.5.
         desired_minor: u64,

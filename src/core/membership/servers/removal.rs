@@ -49,20 +49,19 @@ pub(crate) enum ServerRemovalDecision {
 }
 
 /// Why a server may not be removed from the cluster's `servers`.
-#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
-#[strum(prefix = "server-removal-")]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum ServerRemovalRefusal {
     /// The member list still has the server's member, with this ID.
-    #[strum(serialize = "member-listed")]
+    #[strum(serialize = "server-removal-member-listed")]
     MemberStillListed(u64),
     /// The server's member runs, and no quorum can confirm that it was removed from the member list.
-    #[strum(serialize = "member-running")]
+    #[strum(serialize = "server-removal-member-running")]
     MemberRunsWithoutQuorum,
     /// The server holds member data at this path, and no quorum can confirm that its member was removed.
-    #[strum(serialize = "holds-data")]
+    #[strum(serialize = "server-removal-holds-data")]
     HasMemberDataWithoutQuorum(String),
     /// The server is unreachable, and no quorum can confirm that its member was removed.
-    #[strum(serialize = "unreached")]
+    #[strum(serialize = "server-removal-unreached")]
     UnreachableWithoutQuorum,
 }
 

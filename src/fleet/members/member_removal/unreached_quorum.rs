@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{DistributionRemovalSteps, LeavingMember};
 use crate::config::model::cluster::ClusterModel;
-use crate::config::refusals::SharedRefusal;
+use crate::config::refusals;
 use crate::core::membership::quorum;
 use crate::core::topology::Topology;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
@@ -89,7 +89,6 @@ pub(super) async fn refuse<'a>(
     voters.retain(|member| !member.is_learner);
     let names = etcd_client.servers_by_member_id(&voters);
     unreachable_servers.retain(|server| names.values().any(|name| name == server));
-    (unreachable_servers.len() >= quorum(voters.len())).then(|| {
-        SharedRefusal::DestroyWouldLeaveQuorumRunning { cluster: configured_cluster_name, unreachable_servers }.into()
-    })
+    (unreachable_servers.len() >= quorum(voters.len()))
+        .then(|| refusals::quorum_unreached(configured_cluster_name, unreachable_servers))
 }

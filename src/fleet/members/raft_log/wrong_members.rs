@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::snapshots::{Extent, read_snapshots};
-use super::warnings::{BadSnapshots, SettlingWarning, repair_without_loss};
+use super::warnings::{self, BadSnapshots};
 use crate::core::membership::settling::{AFFECTED_MINOR, CurrentMembers, Standing, WrongMembersRepair};
 use crate::etcd::raft_snapshot;
 use crate::etcd::version::Version;
@@ -53,7 +53,7 @@ pub(crate) async fn warning(etcd_client: &EtcdClient<'_>, mut wrong: BTreeSet<St
         }
         WrongMembersRepair::choose(&survey.member_list, &wrong, &right)
     });
-    Some(SettlingWarning::WrongVoters { cluster: &etcd_client.cluster.name, wrong, repair, bad_snapshots }.into())
+    Some(warnings::member_wrong_voters(&etcd_client.cluster.name, wrong, repair, bad_snapshots))
 }
 
 /// For a cluster without a quorum: the repair, if members have bad snapshots.
@@ -65,7 +65,7 @@ pub(crate) async fn advice_without_quorum(etcd_client: &EtcdClient<'_>) -> Optio
             "The newest raft snapshot on {} has other voters than the member list. That is a fault of etcd 3.6: a member that starts from such a \
              snapshot counts the wrong voters. {}",
             servers.join(", "),
-            repair_without_loss(&etcd_client.cluster.name, &bad_snapshots)
+            warnings::repair_without_loss(&etcd_client.cluster.name, &bad_snapshots)
         )
     })
 }

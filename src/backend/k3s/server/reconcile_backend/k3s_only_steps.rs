@@ -9,7 +9,7 @@ use crate::backend::k3s::server::binary::version_of_replacement;
 use crate::backend::k3s::server::config_files::parse_cluster_wide_options;
 use crate::backend::k3s::server::errors::K3sApplyError;
 use crate::backend::k3s::server::install::{self, ObservedK3sInstallation};
-use crate::config::k3s::warnings::K3sWarning;
+use crate::config::k3s::warnings;
 use crate::config::model::k3s::KUBERNETES_API_PORT;
 use crate::core::membership::k3s::cluster_wide_options::ClusterWideOptions;
 use crate::core::membership::k3s::join_ports::{ClosedPorts, PortDial};
@@ -75,9 +75,7 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
     }
 
     fn report_closed_ports(&self, closed: &ClosedPorts) {
-        self.context
-            .connections
-            .warn_after_change(K3sWarning::PortsClosed { server: self.server_name(), closed }.into());
+        self.context.connections.warn_after_change(warnings::k3s_ports_closed(self.server_name(), closed));
     }
 
     async fn has_expired_peer_certificate(&self, server: &str) -> bool {

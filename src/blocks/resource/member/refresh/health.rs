@@ -11,7 +11,7 @@ use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::permissions::paths_with_fault;
 use crate::blocks::resource::member::distant_leader_warning::leader_far_from_majority_warning;
 use crate::blocks::resource::member::health_checks::{MemberHealthChecks, StartupOutcome};
-use crate::blocks::resource::member::warnings::Warning;
+use crate::blocks::resource::member::warnings;
 use crate::blocks::resource::member::{ETCD_QUERY_TIMEOUT, drift};
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::member::{MEMBER, MemberModel};
@@ -151,13 +151,13 @@ impl HealthRefresh<'_> {
         if let Some(warning) = nearly_full_warning(member, status)
             && cluster_checks.is_first_report_in_run("nearly full")
         {
-            warnings.push(warning.into());
+            warnings.push(warning);
         }
         if let Some(target_minor) = status.downgrade_target_minor
             && cluster_checks.is_first_report_in_run("downgrade unfinished")
         {
             let cluster = &member.cluster.name;
-            warnings.push(Warning::DowngradeUnfinished { cluster, target_minor }.into());
+            warnings.push(warnings::downgrade_unfinished(cluster, target_minor));
         }
         warnings
     }
@@ -221,15 +221,17 @@ impl HealthRefresh<'_> {
 }
 
 /// A warning if the database has over four fifths of its quota. An alarm has its own warning.
-fn nearly_full_warning<'a>(member: &'a MemberModel, status: &Status) -> Option<Warning<'a>> {
+fn nearly_full_warning(member: &MemberModel, status: &Status) -> Option<Diagnostic> {
     let quota_bytes = member.quota_bytes();
     let size_bytes = status.db_size?;
-    (size_bytes > quota_bytes / 5 * 4 && status.errors.is_empty()).then(|| Warning::DatabaseNearlyFull {
-        cluster: &member.cluster.name,
-        server: &member.server,
-        size_bytes,
-        in_use_bytes: status.db_size_in_use.unwrap_or(size_bytes),
-        quota_bytes,
+    (size_bytes > quota_bytes / 5 * 4 && status.errors.is_empty()).then(|| {
+        warnings::database_nearly_full(
+            &member.cluster.name,
+            &member.server,
+            size_bytes,
+            status.db_size_in_use.unwrap_or(size_bytes),
+            quota_bytes,
+        )
     })
 }
 

@@ -6,14 +6,6 @@ use crate::etcd::scheduled_snapshots::copy_marks::{CopyMarks, FailureKind, Reque
 use crate::host::manual_commands;
 use crate::plugin::diagnostics::Diagnostic;
 
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case")]
-pub(crate) enum BucketWarning<'a> {
-    BucketTestFailed { server: &'a str, cluster: &'a str, cause: &'a str },
-    SnapshotNotCopied(FailedCopies<'a>),
-    OldCopiesNotDeleted(FailedCopies<'a>),
-}
-
 /// A request of a server's copy service that has failed.
 pub(crate) struct FailedCopies<'a> {
     server: &'a str,
@@ -37,10 +29,10 @@ pub(in crate::blocks::resource::member) fn copy_warnings(
     let failed =
         |failure| FailedCopies { server, cluster, failure, last_copied, has_access_key: s3.access_key.is_some() };
     let warnings = [
-        marks.upload_failure.as_ref().map(failed).map(BucketWarning::SnapshotNotCopied),
-        marks.delete_failure.as_ref().map(failed).map(BucketWarning::OldCopiesNotDeleted),
+        marks.upload_failure.as_ref().map(failed).map(snapshot_not_copied),
+        marks.delete_failure.as_ref().map(failed).map(old_copies_not_deleted),
     ];
-    warnings.into_iter().flatten().map(Diagnostic::from).collect()
+    warnings.into_iter().flatten().collect()
 }
 
 fn describe_last_copy(last_copied: Option<&str>) -> String {
@@ -53,59 +45,48 @@ fn try_now(server: &str, cluster: &str) -> String {
     format!("The server tries again with its next snapshot. To try at once, run as root on {server}: {start}")
 }
 
-impl From<BucketWarning<'_>> for Diagnostic {
-    fn from(warning: BucketWarning<'_>) -> Self {
-        let code: &'static str = (&warning).into();
-        let diagnostic = match warning {
-            BucketWarning::BucketTestFailed { server, cluster, cause } => {
-                let detail = format!(
-                    "The member runs, and has its timer for snapshots. But the test upload failed: {cause}.\n\n{}",
-                    try_now(server, cluster)
-                );
-                Diagnostic::warning(code, format!("Server {server} can't copy snapshots to its bucket yet"), detail)
-            }
-            BucketWarning::SnapshotNotCopied(FailedCopies {
-                server,
-                cluster,
-                failure,
-                last_copied,
-                has_access_key,
-            }) => {
-                let key_advice = match failure.kind == FailureKind::Refused && has_access_key {
-                    true => {
-                        " If the key has changed, set `secret_key_wo`, increment `secret_key_wo_version`, and apply."
-                    }
-                    false => "",
-                };
-                let detail = format!(
-                    "The last upload failed: {}.{}{key_advice}\n\n{}",
-                    failure.cause,
-                    describe_last_copy(last_copied),
-                    try_now(server, cluster)
-                );
-                Diagnostic::warning(code, format!("Server {server} does not copy its snapshots to the bucket"), detail)
-            }
-            BucketWarning::OldCopiesNotDeleted(FailedCopies { server, cluster, failure, last_copied, .. }) => {
-                let advice = match failure.kind {
-                    FailureKind::Refused => {
-                        " Allow the server to list and delete objects, or remove `keep` and `max_age` from `s3`."
-                    }
-                    FailureKind::StoreUnavailable => " If that lasts, check the store, and the way to it.",
-                    FailureKind::Other => "",
-                };
-                let detail = format!(
-                    "The deletion failed: {}.{}{advice}\n\n{}",
-                    failure.cause,
-                    describe_last_copy(last_copied),
-                    try_now(server, cluster)
-                );
-                Diagnostic::warning(
-                    code,
-                    format!("Server {server} can't delete its old copies from the bucket"),
-                    detail,
-                )
-            }
-        };
-        diagnostic.at(MEMBER.snapshots().s3())
-    }
+pub(crate) fn bucket_test_failed(server: &str, cluster: &str, cause: &str) -> Diagnostic {
+    let detail = format!(
+        "The member runs, and has its timer for snapshots. But the test upload failed: {cause}.\n\n{}",
+        try_now(server, cluster)
+    );
+    Diagnostic::warning("bucket-test-failed", format!("Server {server} can't copy snapshots to its bucket yet"), detail)
+        .at(MEMBER.snapshots().s3())
+}
+
+pub(crate) fn snapshot_not_copied(
+    FailedCopies { server, cluster, failure, last_copied, has_access_key }: FailedCopies<'_>,
+) -> Diagnostic {
+    let key_advice = match failure.kind == FailureKind::Refused && has_access_key {
+        true => " If the key has changed, set `secret_key_wo`, increment `secret_key_wo_version`, and apply.",
+        false => "",
+    };
+    let detail = format!(
+        "The last upload failed: {}.{}{key_advice}\n\n{}",
+        failure.cause,
+        describe_last_copy(last_copied),
+        try_now(server, cluster)
+    );
+    let summary = format!("Server {server} does not copy its snapshots to the bucket");
+    Diagnostic::warning("snapshot-not-copied", summary, detail).at(MEMBER.snapshots().s3())
+}
+
+pub(crate) fn old_copies_not_deleted(
+    FailedCopies { server, cluster, failure, last_copied, .. }: FailedCopies<'_>,
+) -> Diagnostic {
+    let advice = match failure.kind {
+        FailureKind::Refused => {
+            " Allow the server to list and delete objects, or remove `keep` and `max_age` from `s3`."
+        }
+        FailureKind::StoreUnavailable => " If that lasts, check the store, and the way to it.",
+        FailureKind::Other => "",
+    };
+    let detail = format!(
+        "The deletion failed: {}.{}{advice}\n\n{}",
+        failure.cause,
+        describe_last_copy(last_copied),
+        try_now(server, cluster)
+    );
+    let summary = format!("Server {server} can't delete its old copies from the bucket");
+    Diagnostic::warning("old-copies-not-deleted", summary, detail).at(MEMBER.snapshots().s3())
 }

@@ -9,35 +9,21 @@ pub(crate) struct DataDirs<'a> {
     pub on_disk: String,
 }
 
-/// `docs/guides/codes.md` lists the codes.
-#[derive(strum::IntoStaticStr, strum::VariantNames)]
-#[strum(serialize_all = "kebab-case", prefix = "member-")]
-pub(crate) enum UnusedDiskFinding<'a> {
-    DiskUnused { server: &'a str, dirs: DataDirs<'a> },
-    DataNotOnDisk { server: &'a str, dirs: DataDirs<'a> },
+pub(crate) fn member_disk_unused(server: &str, dirs: DataDirs<'_>) -> Diagnostic {
+    let summary = format!("The data of member {server} is not on its disk");
+    Diagnostic::warning("member-disk-unused", summary, format!("{} {}", describe(server, &dirs), advice(&dirs)))
+        .at(MEMBER.data_dir())
 }
 
-impl From<UnusedDiskFinding<'_>> for Diagnostic {
-    fn from(finding: UnusedDiskFinding<'_>) -> Self {
-        let code: &'static str = (&finding).into();
-        let diagnostic = match finding {
-            UnusedDiskFinding::DiskUnused { server, dirs } => {
-                let summary = format!("The data of member {server} is not on its disk");
-                Diagnostic::warning(code, summary, format!("{} {}", describe(server, &dirs), advice(&dirs)))
-            }
-            UnusedDiskFinding::DataNotOnDisk { server, dirs } => {
-                let detail = format!(
-                    "{} In this plan, the `instance_id` of {server} and of a majority of all servers changes or is unknown. So the plan is refused, \
-                     whatever `deletion_protection` says. This step changed nothing. Move the data first, in applies that replace no machine. {}",
-                    describe(server, &dirs),
-                    advice(&dirs)
-                );
-                Diagnostic::error(format!("This plan would lose the data of member {server}"), detail)
-                    .with_default_code(Some(code))
-            }
-        };
-        diagnostic.at(MEMBER.data_dir())
-    }
+pub(crate) fn member_data_not_on_disk(server: &str, dirs: DataDirs<'_>) -> Diagnostic {
+    let detail = format!(
+        "{} In this plan, the `instance_id` of {server} and of a majority of all servers changes or is unknown. So the plan is refused, \
+         whatever `deletion_protection` says. This step changed nothing. Move the data first, in applies that replace no machine. {}",
+        describe(server, &dirs),
+        advice(&dirs)
+    );
+    Diagnostic::refusal("member-data-not-on-disk", format!("This plan would lose the data of member {server}"), detail)
+        .at(MEMBER.data_dir())
 }
 
 fn describe(server: &str, DataDirs { on_root, on_disk }: &DataDirs<'_>) -> String {
