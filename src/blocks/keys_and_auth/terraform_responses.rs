@@ -157,7 +157,10 @@ fn failed_delete_diagnostic(
              remove the block, and apply again."
         }
         _ if !error.is_cluster_outage() => return diagnostic,
-        _ => "Bring a majority of the members back, and run the command again.",
+        _ => {
+            "Bring a majority of the members back, and run the command again. If the members are healthy, and this apply also changes how \
+             Terraform reaches their servers, put the block back, apply, and remove the block in a second apply."
+        }
     };
     let destroy_advice = match plan {
         PlannedClusterOutcome::Unknown if allows_unreachable => {
