@@ -41,6 +41,9 @@ resource "etcd_snapshot" "one" {
 }
 "#;
 
+/// Keys that don't wait for the members would take all of Terraform's ten places from them.
+const CLUSTER_OF_THIS_STATE: &str = "etcd_cluster.main\ndepends_on = [etcd_member.this]";
+
 fn keys_hcl(cluster: &str, prefix: &str, count: usize, value: &str) -> String {
     format!(
         "resource \"etcd_key\" \"many\" {{\ncount = {count}\ncluster = {cluster}\nkey = \"/{prefix}/${{count.index}}\"\nvalue = {value}\n}}\n"
@@ -65,7 +68,7 @@ fn check_plans(name: &str, cli: &str) -> Result<()> {
     let certificates = "resource \"etcd_client_certificate\" \"app\" {\ncount = 3\ncluster = etcd_cluster.main\n}\n";
     let name = "output \"name\" { value = yamldecode(etcd_member.this[\"a1\"].configuration).name }\n";
     let with_value = |cluster: Configuration, value: &str| {
-        cluster.render() + OTHER_IDLE_HCL + certificates + name + &keys_hcl("etcd_cluster.main", "many", 50, value)
+        cluster.render() + OTHER_IDLE_HCL + certificates + name + &keys_hcl(CLUSTER_OF_THIS_STATE, "many", 50, value)
     };
     let text = |cluster| with_value(cluster, "\"1\"");
     let assert_types = |text: &str, title: &str, expected: &[&str]| {
@@ -81,6 +84,8 @@ fn check_plans(name: &str, cli: &str) -> Result<()> {
     assert_types(&text(of(&three)?.with_member("config", "{ snapshot-count = 20000 }")), "change config", &["member"])?;
     assert_types(&text(of(&three)?.with_member("version", hcl_string("3.7.3"))), "upgrade", &["member"])?;
     assert_types(&text(of(&four)?), "add a server", &of_servers)?;
+    let unrefreshed = terraform.run_with_codes("plan", &["-refresh=false"])?.expect_success()?;
+    ensure!(!unrefreshed.output.stdout.contains("# etcd_key."), "{unrefreshed}");
     apply_saved()?;
     terraform.apply()?;
     assert_types(&text(of(&three)?), "remove a server", &of_servers)?;
@@ -127,7 +132,7 @@ fn check_replacements(name: &str, apply: impl Fn(&Terraform<'_>) -> Result<()>) 
         PageSection::of_page("docs/guides/teams.md", "Keys and users in a second state")?.next_block("terraform")?;
     let of_first = |hosts, keys| {
         let cluster = Configuration::new(&lab, hosts, DEFAULT_ETCD_VERSION)?.render();
-        anyhow::Ok(cluster + &output + &keys_hcl("etcd_cluster.main", "first", keys, "1"))
+        anyhow::Ok(cluster + &output + &keys_hcl(CLUSTER_OF_THIS_STATE, "first", keys, "1"))
     };
     let provider = Configuration::new(&lab, &[], DEFAULT_ETCD_VERSION)?.only_servers().render();
     let of_second = |keys| provider.clone() + &keys_hcl("jsondecode(file(\"cluster.json\"))", "second", keys, "1");
@@ -180,7 +185,7 @@ fn a_new_ca_or_token_reaches_idle_resources_after_an_apply_that_ended_early() ->
     let terraform = Terraform::new(&lab, "1.15")?;
     let cluster = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?;
     let text =
-        |cluster: &Configuration| cluster.render() + OTHER_IDLE_HCL + &keys_hcl("etcd_cluster.main", "many", 1, "1");
+        |cluster: &Configuration| cluster.render() + OTHER_IDLE_HCL + &keys_hcl(CLUSTER_OF_THIS_STATE, "many", 1, "1");
     terraform.converge(&text(&cluster))?;
     save_snapshot(&lab, &terraform, "saved.db")?;
     let rolled_back = cluster.clone().with_cluster("recovery", rollback_hcl(&terraform, "saved.db", &[])?);
