@@ -61,7 +61,7 @@ async fn failed_refresh_diagnostic(
             }
             let cluster = state.known(AUTH.cluster().name()).unwrap_or_default();
             let warning = warnings::access_not_refreshed(cluster, why);
-            is_first_report("access without a quorum").then(|| warning)
+            is_first_report("access without a quorum").then_some(warning)
         }
         error => {
             let warning = warnings::access_not_observed(resource_description, error_as_sentence(&error));

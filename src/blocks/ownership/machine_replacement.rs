@@ -151,6 +151,7 @@ pub fn record_unavailable_servers<'a>(
 mod tests {
     use super::*;
     use crate::fleet::servers::connections::Connections;
+    use crate::plugin::diagnostics::Diagnostic;
 
     /// The code for a plan that gives all three servers this `instance_id`.
     async fn code(id: Value, protection: Value, recovers: bool, refresh: Option<&[&str]>) -> Option<&'static str> {

@@ -10,7 +10,7 @@ use crate::config::model::k3s::K3sClusterModel;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::cluster_wide_options::{ClusterWideOptions, OptionDifference};
 use crate::fleet::servers::connections::Connections;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::path::Path;
 
 /// The attribute path for a diagnostic about a k3s option: its entry in `config`, or `config` itself if the option is
@@ -107,6 +107,7 @@ fn compare_cluster_wide_options(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plugin::diagnostics::Diagnostic;
 
     #[test]
     fn a_differing_option_is_reported_at_its_attribute() {

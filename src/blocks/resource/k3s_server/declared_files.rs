@@ -7,7 +7,7 @@ use crate::config::k3s::warnings;
 use crate::config::restart_impact::RestartImpact;
 use crate::config::schema::k3s::K3S_SERVER;
 use crate::core::membership::k3s::declared_files::FileChange;
-use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::{Value, from_value};
 
 /// Marks each file that an apply would change. That includes the provider's files that the state lacks, as after an

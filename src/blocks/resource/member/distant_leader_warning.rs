@@ -29,5 +29,5 @@ pub(super) fn leader_far_from_majority_warning(
         status.member_id,
         preference.is_indifferent().then_some(networks),
     );
-    session.once_per_run.mark_reported_if_first_in_run("leader far").then(|| warning)
+    session.once_per_run.mark_reported_if_first_in_run("leader far").then_some(warning)
 }

@@ -77,7 +77,7 @@ impl MemberHealthChecks<'_> {
         )
         .await;
         let is_voter = member_states.has_voter_on(server);
-        let warning = (match start.and_then(|start| start.received) {
+        let warning = match start.and_then(|start| start.received) {
             Some(received_bytes) => warnings::member_receiving_database(server, is_voter, received_bytes),
             None => warnings::member_unresponsive(
                 server,
@@ -85,7 +85,7 @@ impl MemberHealthChecks<'_> {
                 has_quorum.is_some(),
                 observe_service::read_last_start_log(host, &self.decoded_member.layout.unit_name()).await.excerpt,
             ),
-        });
+        };
         // A member may not respond for lack of a quorum, and then nothing is wrong with it.
         (has_quorum.map(|_| ServiceState::RunningButUnresponsive), warning.into())
     }
