@@ -129,13 +129,20 @@ impl ObservedSnapshots {
         let Some(snapshot) = &self.newest else {
             return if members.never_changed() { Standing::Settled } else { unsettled };
         };
-        // A later version has healed the member, but not its snapshot, which a downgrade would start from.
-        let verdict = self.earlier_verdict.as_ref().filter(|_| minor_version <= AFFECTED_MINOR);
-        match (WrongVoters::find(snapshot, &members.roles), verdict) {
-            (None, _) => Standing::Settled,
-            (Some(difference), Some(verdict)) if verdict.is_repeated_by(&difference) => Standing::Wrong,
-            (Some(_), _) => unsettled,
+        match WrongVoters::find(snapshot, &members.roles) {
+            None => Standing::Settled,
+            // A later version has healed the member, but not its snapshot, which a downgrade would start from.
+            Some(_) if minor_version <= AFFECTED_MINOR && self.shows_wrong_member(&members.roles) => Standing::Wrong,
+            Some(_) => unsettled,
         }
+    }
+
+    /// Whether the newest snapshot repeats an error that an earlier run has found.
+    fn shows_wrong_member(&self, listed: &RaftRoles) -> bool {
+        let difference = self.newest.as_ref().and_then(|snapshot| WrongVoters::find(snapshot, listed));
+        difference
+            .zip(self.earlier_verdict.as_ref())
+            .is_some_and(|(difference, earlier)| earlier.is_repeated_by(&difference))
     }
 }
 
@@ -150,8 +157,21 @@ pub enum WrongMembersRepair {
 }
 
 impl WrongMembersRepair {
+    /// Adds the servers of all further wrong members to `wrong`, and chooses the repair. `observed` has the members that
+    /// run, and `has_bad_snapshot` says whether one would start from a snapshot with other voters.
+    pub fn find(
+        list: &MemberList,
+        observed: &BTreeMap<String, ObservedSnapshots>,
+        has_bad_snapshot: impl Fn(&str) -> bool,
+        wrong: &mut BTreeSet<String>,
+    ) -> Self {
+        let (suspects, right): (BTreeSet<_>, _) = observed.keys().cloned().partition(|server| has_bad_snapshot(server));
+        wrong.extend(suspects.into_iter().filter(|server| observed[server].shows_wrong_member(&list.raft_roles())));
+        Self::choose(list, wrong, &right)
+    }
+
     /// Chooses the repair. `right` has the servers whose members run, and have no bad snapshot.
-    pub fn choose(list: &MemberList, wrong: &BTreeSet<String>, right: &BTreeSet<String>) -> Self {
+    fn choose(list: &MemberList, wrong: &BTreeSet<String>, right: &BTreeSet<String>) -> Self {
         let voters = list.entries.iter().filter(|entry| entry.is_voter).filter_map(|entry| entry.server.as_ref());
         if voters.filter(|server| right.contains(*server) && !wrong.contains(*server)).count()
             < quorum(list.voter_count())

@@ -148,7 +148,7 @@ impl<A: EtcdAdmin> Settler<'_, A> {
                 // The entries reach all members, so once is enough.
                 (None, Some(desired))
                     if list.member_id_on_server(&server) == list.own_id
-                        && self.session.once_per_run.mark_reported_if_first_in_run("settling unobserved") =>
+                        && self.session.once_per_run.reserve_settling_unobserved_member() =>
                 {
                     standings.unobserved_server = Some(server.clone());
                     Standing::unsettled(effective_snapshot_count(desired.snapshot_count, minor))

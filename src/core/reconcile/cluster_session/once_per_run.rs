@@ -17,6 +17,7 @@ struct OncePerRunTrackerState {
     /// The servers on which this run has written, or is writing, the marker that the cluster was bootstrapped.
     servers_marked_bootstrapped: BTreeSet<String>,
     has_snapshot_before_upgrade: bool,
+    has_settled_unobserved_member: bool,
 }
 
 impl OncePerRunTracker {
@@ -50,6 +51,12 @@ impl OncePerRunTracker {
     /// Whether a member has taken the snapshot that precedes a minor upgrade.
     pub(crate) fn has_snapshot_before_upgrade(&self) -> bool {
         self.state.lock().has_snapshot_before_upgrade
+    }
+
+    /// Reserves the task of settling a member whose raft snapshots can't be read. Returns `false` if another call has
+    /// reserved it.
+    pub(crate) fn reserve_settling_unobserved_member(&self) -> bool {
+        !std::mem::replace(&mut self.state.lock().has_settled_unobserved_member, true)
     }
 
     /// Reserves the task of writing the marker on `server` that the cluster was bootstrapped. Returns `false` if

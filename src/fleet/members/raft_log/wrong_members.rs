@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::snapshots::{Extent, read_snapshots};
 use super::warnings::{self, BadSnapshots};
-use crate::core::membership::settling::{AFFECTED_MINOR, CurrentMembers, Standing, WrongMembersRepair};
+use crate::core::membership::settling::{AFFECTED_MINOR, WrongMembersRepair};
 use crate::etcd::raft_snapshot;
 use crate::etcd::version::Version;
 use crate::fleet::members::etcd_client::EtcdClient;
@@ -40,18 +40,11 @@ pub(crate) async fn warning(etcd_client: &EtcdClient<'_>, mut wrong: BTreeSet<St
     );
     let bad_snapshots = bad_snapshots_by_server(&outputs);
     let repair = survey.map_or(WrongMembersRepair::DropBadSnapshots, |survey| {
-        // Only a member with a snapshot can be wrong, so the cluster's ID does not matter.
-        let members = CurrentMembers { roles: survey.member_list.raft_roles(), cluster_id: 0, any_was_removed: true };
-        let mut right = BTreeSet::new();
-        for (server, output) in &outputs {
-            match raft_snapshot::reported_snapshots(output).map(|observed| observed.standing(AFFECTED_MINOR, &members))
-            {
-                Some(Standing::Wrong) if bad_snapshots.contains_key(server) => wrong.insert(server.clone()),
-                Some(_) if !bad_snapshots.contains_key(server) => right.insert(server.clone()),
-                _ => false,
-            };
-        }
-        WrongMembersRepair::choose(&survey.member_list, &wrong, &right)
+        let observed = outputs
+            .iter()
+            .filter_map(|(server, output)| Some((server.clone(), raft_snapshot::reported_snapshots(output)?)));
+        let has_bad_snapshot = |server: &str| bad_snapshots.contains_key(server);
+        WrongMembersRepair::find(&survey.member_list, &observed.collect(), has_bad_snapshot, &mut wrong)
     });
     Some(warnings::member_wrong_voters(&etcd_client.cluster.name, wrong, repair, bad_snapshots))
 }
