@@ -6,6 +6,7 @@ pub mod etcd;
 mod join_and_restart_order;
 pub mod k3s;
 mod settling;
+mod starts;
 mod waiting;
 
 use std::collections::BTreeSet;
@@ -45,10 +46,6 @@ const VERIFY_CONNECTIONS_BACKOFF_RANGE: (Duration, Duration) = (Duration::from_m
 /// The maximum number of times that one run writes the files of a running member. Without a limit, a server that never
 /// reports the files as correct would keep the loop going.
 pub const MAX_INSTALL_ATTEMPTS: u8 = 3;
-/// The maximum number of times that one run starts a member with its existing data. Without a limit, a process that
-/// keeps exiting would keep the loop going.
-const MAX_STARTS_WITH_EXISTING_DATA: u8 = 2;
-
 /// The desired state of one member, with the name of its server.
 #[derive(Clone, Debug)]
 pub struct DesiredMemberOnServer {
@@ -64,6 +61,8 @@ pub struct ReconciledMember<B: Backend> {
     pub status: Option<B::MemberStatus>,
     /// The result of verifying the member's peer connections, or `None` if this run did not verify them.
     pub peer_connection_verification: Option<B::PeerConnectionVerification>,
+    /// Whether the server got new files for its bucket without a test, which must not delay a repair.
+    pub has_untested_bucket: bool,
 }
 
 #[derive(Debug, strum::IntoStaticStr)]
@@ -177,48 +176,24 @@ async fn reconcile_member<B: Backend, K: EtcdOrK3sMemberLogic<B>>(
         run.pending_join_guard = Some(session.pending_joins.mark_member_as_joining(&desired.server));
     }
     let outcome = run.reconcile(logic).await;
-    if outcome.is_ok() {
-        limits.deadline.record_progress();
-    }
 
-    if outcome.is_err()
-        && run.has_restarted
-        && let Some(restart_guard) = &run.pending_restart_guard
-    {
-        restart_guard.record_own_restart_failed();
-    }
-    session.member_failures.record_reconcile_result(&desired.server, outcome.is_ok());
+    run.record_result_in_session(outcome.is_ok());
     Box::pin(run.settle_after_changes(outcome.is_ok())).await;
     run.release_turn_and_cluster_lock().await;
-    // The old member may have left in this run, so the error says how small the cluster is now.
-    if outcome.is_err()
-        && !has_data
-        && initial_state.cluster_token_in_bootstrap_permit.is_none()
-        && !limits.is_interrupted()
-    {
-        let survey = backend.survey_members(None).await.ok().flatten();
-        session
-            .cluster_observations
-            .record_voter_count_at_failed_step(survey.map(|survey| backend.member_list(&survey).voter_count()));
+    if outcome.is_err() && !has_data && initial_state.cluster_token_in_bootstrap_permit.is_none() {
+        run.count_voters_after_failed_join().await;
     }
-
-    let keeps_ownership = match &outcome {
-        Ok(_) => true,
-        Err(ReconcileMemberError::Interrupted { member_is_running: true }) => K::SAVES_TERRAFORM_STATE_IF_INTERRUPTED,
-        Err(ReconcileMemberError::StepFailed(error)) => backend.is_interrupt_with_member_running(error),
-        Err(_) => false,
-    };
-    if !keeps_ownership {
+    if !run.leaves_terraform_state::<K, _>(&outcome) {
         backend.restore_previous_owner_on_server(owner.as_ref()).await;
     } else if changed_owner {
         // Also if Terraform asked to stop: the previous object may be deleted while the server is down.
         backend.record_owner_in_etcd(run.member_status.as_ref()).await;
     }
-    let peer_connection_verification = outcome?;
     Ok(ReconciledMember {
+        peer_connection_verification: outcome?,
         server_observation: run.server_observation,
         status: run.member_status,
-        peer_connection_verification,
+        has_untested_bucket: run.run_memory.gets_new_bucket_files && !run.run_memory.has_tested_bucket,
     })
 }
 
@@ -323,18 +298,9 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
             }
             let step = logic.observe_and_decide_next_step(self).await?;
             tracing::debug!(server = self.desired.server, ?step, "next step");
-            let Some(step) = self.refuse_step_if_voters_data_differs::<K>(step).await? else {
+            let Some(step) = self.clear_step::<K>(step).await? else {
                 continue;
             };
-            if Box::pin(self.settle_before_restart::<K>(&step)).await?
-                || self.prepare_peers_for_start::<K>(&step).await?
-            {
-                continue;
-            }
-            if stops_or_removes_member::<B, K>(&step) && self.pause_watch.has_paused() {
-                self.observe_again_after_pause().await?;
-                continue;
-            }
 
             match step {
                 Step::VerifyPeerConnections => {
@@ -376,6 +342,59 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
         }
     }
 
+    /// Runs the checks that etcd and k3s need right before a restart, a start or a join. Returns the step to perform, or
+    /// `None` if it has to be decided again.
+    async fn clear_step<K: EtcdOrK3sMemberLogic<B>>(
+        &mut self,
+        step: Step<K::Operation>,
+    ) -> Result<Option<Step<K::Operation>>, ReconcileMemberError<B::Error>> {
+        let Some(step) = self.refuse_step_if_voters_data_differs::<K>(step).await? else {
+            return Ok(None);
+        };
+        if Box::pin(self.settle_before_restart::<K>(&step)).await? || self.prepare_peers_for_start::<K>(&step).await? {
+            return Ok(None);
+        }
+        if stops_or_removes_member::<B, K>(&step) && self.pause_watch.has_paused() {
+            self.observe_again_after_pause().await?;
+            return Ok(None);
+        }
+        Ok(Some(step))
+    }
+
+    /// Tells the other calls of this process how the loop has ended.
+    fn record_result_in_session(&self, has_succeeded: bool) {
+        if has_succeeded {
+            self.limits.deadline.record_progress();
+        } else if let Some(restart_guard) = self.pending_restart_guard.as_ref().filter(|_| self.has_restarted) {
+            restart_guard.record_own_restart_failed();
+        }
+        self.session.member_failures.record_reconcile_result(&self.desired.server, has_succeeded);
+    }
+
+    /// The old member may have left in this run, so the error says how small the cluster is now.
+    async fn count_voters_after_failed_join(&mut self) {
+        if !self.limits.is_interrupted() {
+            let survey = self.backend.survey_members(None).await.ok().flatten();
+            let voters = survey.map(|survey| self.backend.member_list(&survey).voter_count());
+            self.session.cluster_observations.record_voter_count_at_failed_step(voters);
+        }
+    }
+
+    /// Whether Terraform gets a state for the member after this outcome, so that its object stays the owner.
+    fn leaves_terraform_state<K: EtcdOrK3sMemberLogic<B>, T>(
+        &self,
+        outcome: &Result<T, ReconcileMemberError<B::Error>>,
+    ) -> bool {
+        match outcome {
+            Ok(_) => true,
+            Err(ReconcileMemberError::Interrupted { member_is_running: true }) => {
+                K::SAVES_TERRAFORM_STATE_IF_INTERRUPTED
+            }
+            Err(ReconcileMemberError::StepFailed(error)) => self.backend.is_interrupt_with_member_running(error),
+            Err(_) => false,
+        }
+    }
+
     /// Forgets the survey, so that the next decision needs a new one, and observes the server.
     async fn observe_again_after_pause(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
         self.log("observing again, since the provider was paused");
@@ -384,35 +403,6 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
         self.transient_refusal_timers = None;
         self.server_observation = self.backend.observe_server().await?;
         Ok(())
-    }
-
-    /// Installs and starts the member, unless its process keeps exiting.
-    async fn perform_start_step<K: EtcdOrK3sMemberLogic<B>>(
-        &mut self,
-        mode: StartMode,
-    ) -> Result<(), ReconcileMemberError<B::Error>> {
-        let resumes = matches!(mode, StartMode::ResumeWithData | StartMode::ResumeWithOldFiles);
-        if !K::MAY_EXIT_WHILE_STARTING {
-            // It exited after its restart. Another start would give the turn to the next member, as if this one were
-            // healthy.
-            if mode == StartMode::ResumeWithData && self.has_restarted {
-                return Err(self.backend.process_exited_error().await.into());
-            }
-            if resumes && self.starts_with_existing_data >= MAX_STARTS_WITH_EXISTING_DATA {
-                let error = self.backend.process_exited_error().await;
-                return self.rejoin_if_exit_was_for_stale_data(Err(error.into())).await;
-            }
-        }
-
-        // It changes no list, and others that are to make the quorum may wait for their turn.
-        if resumes {
-            self.release_turn_and_cluster_lock().await;
-        }
-        if mode == StartMode::Join {
-            self.wait_until_peers_agree_on_member_list().await?;
-        }
-        let outcome = self.install_and_start(mode).await.map(drop);
-        self.rejoin_if_exit_was_for_stale_data(outcome).await
     }
 
     async fn move_data_aside(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
@@ -425,26 +415,6 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
         Ok(())
     }
 
-    /// Returns `outcome`, but turns a failed start into `Ok` if etcd exited because the data on a new machine is stale.
-    /// The member then joins again.
-    ///
-    /// Only the leader knows how much of the log a member has acknowledged. If data from another machine has less, etcd
-    /// exits at the leader's first heartbeat.
-    async fn rejoin_if_exit_was_for_stale_data(
-        &mut self,
-        outcome: Result<(), ReconcileMemberError<B::Error>>,
-    ) -> Result<(), ReconcileMemberError<B::Error>> {
-        if !matches!(outcome, Err(ReconcileMemberError::StepFailed(_)))
-            || !self.run_memory.accepted_data_from_other_machine
-            || !self.backend.exited_for_missing_log_entries().await
-        {
-            return outcome;
-        }
-        self.run_memory.observed_cluster = None;
-        self.run_memory.data_lacks_acknowledged_entries = true;
-        Ok(())
-    }
-
     /// Logs an event that an operator waits for.
     fn log(&self, event: &str) {
         tracing::info!("{}: {event}", self.desired.server);
@@ -454,99 +424,6 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
     fn consume_member_survey(&mut self) -> Option<B::MemberSurvey> {
         self.run_memory.observed_cluster = None;
         self.member_survey.take()
-    }
-
-    /// Tells the other members of this process that this one waits for its restart.
-    fn announce_pending_restart(&mut self) {
-        if self.pending_restart_guard.is_none() {
-            self.pending_restart_guard =
-                Some(self.session.pending_restarts.mark_member_as_awaiting_restart(&self.desired.server));
-        }
-    }
-
-    fn others_await_restart(&self) -> bool {
-        self.pending_restart_guard.as_ref().is_some_and(PendingRestartGuard::others_await_restart)
-    }
-
-    /// Returns whether the step was performed. A pause keeps a restart from that.
-    async fn install_and_start(&mut self, mode: StartMode) -> Result<bool, ReconcileMemberError<B::Error>> {
-        let before = (self.install_attempts, self.has_restarted, self.may_start_again_if_process_exits);
-        if matches!(mode, StartMode::KeepRunning | StartMode::Restart) {
-            self.install_attempts += 1;
-        }
-        if self.install_attempts > MAX_INSTALL_ATTEMPTS {
-            return Err(self.backend.persistent_drift_error(&self.server_observation).into());
-        }
-        match mode {
-            StartMode::Restart | StartMode::RestartToWriteRaftSnapshot => self.mark_restarted_unless_other_failed()?,
-            StartMode::Bootstrap | StartMode::Join => self.started_without_data = true,
-            StartMode::ResumeWithData | StartMode::ResumeWithOldFiles => {
-                self.starts_with_existing_data = self.starts_with_existing_data.saturating_add(1)
-            }
-            StartMode::KeepRunning => {}
-        }
-        self.log(match mode {
-            StartMode::Bootstrap => "starting as an initial member",
-            StartMode::Join => "joining the cluster",
-            StartMode::ResumeWithData | StartMode::ResumeWithOldFiles => "starting with its data",
-            StartMode::Restart | StartMode::RestartToWriteRaftSnapshot => "restarting",
-            StartMode::KeepRunning => "updating its files while it runs",
-        });
-        self.may_start_again_if_process_exits &= mode == StartMode::KeepRunning;
-        // A member that restarts last has given up its first turn.
-        if mode == StartMode::Restart {
-            self.limits.deadline.record_progress();
-        }
-
-        let survey = self.member_survey.take();
-        let watch = mode.stops_process().then_some(&self.pause_watch);
-        let installed = self.backend.install_and_start(&self.server_observation, mode, survey.as_ref(), watch).await?;
-        let Some(observation) = installed else {
-            (self.install_attempts, self.has_restarted, self.may_start_again_if_process_exits) = before;
-            self.observe_again_after_pause().await?;
-            return Ok(false);
-        };
-        self.server_observation = observation;
-        self.record_start(mode);
-        Ok(true)
-    }
-
-    /// Updates the run's memory after the member was installed and started.
-    fn record_start(&mut self, mode: StartMode) {
-        self.settling.record_start(mode);
-        let memory = &mut self.run_memory;
-        match mode {
-            // The log is checked for old entries again, since the running member can be made to write a snapshot.
-            StartMode::ResumeWithOldFiles => {
-                memory.log_is_unreadable_by_desired_version = None;
-                memory.started_with_old_files = true;
-            }
-            StartMode::RestartToWriteRaftSnapshot => memory.log_is_unreadable_by_desired_version = Some(false),
-            StartMode::Restart | StartMode::ResumeWithData => memory.minor_version_before_change = None,
-            _ => {}
-        }
-        // The state records the verification of an earlier start, perhaps on another machine.
-        memory.must_verify_peer_connections |= mode != StartMode::KeepRunning;
-        memory.cluster_is_known_to_exist |=
-            matches!(mode, StartMode::Restart | StartMode::RestartToWriteRaftSnapshot | StartMode::Join);
-        memory.observed_cluster = None;
-        memory.reported_role = None;
-    }
-
-    /// Records that this run restarts the member. Fails if another member did not come back from its restart, since no
-    /// further member is restarted after that.
-    fn mark_restarted_unless_other_failed(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
-        self.check_no_other_restart_failed()?;
-        self.has_restarted = true;
-        Ok(())
-    }
-
-    fn check_no_other_restart_failed(&self) -> Result<(), ReconcileMemberError<B::Error>> {
-        let guard = self.pending_restart_guard.as_ref();
-        match guard.and_then(PendingRestartGuard::member_whose_restart_failed) {
-            Some(server) => Err(ReconcileMemberError::OtherMembersRestartFailed(server)),
-            None => Ok(()),
-        }
     }
 
     async fn perform_member_list_step<O: Send>(&mut self, step: Step<O>) -> Result<(), ReconcileMemberError<B::Error>> {

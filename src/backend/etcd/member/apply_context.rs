@@ -1,6 +1,7 @@
 //! The context of one create or update of a member. [`MemberApplyContext::run`] in `reconcile_backend/run.rs` is the
 //! entry point.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,8 +21,10 @@ use super::versions::change::VersionInspector;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::server::ServerModel;
 use crate::core::membership::member::ClusterAndMemberId;
+use crate::core::membership::member::join_and_restart_order::PriorAndPlannedClusterSize;
 use crate::core::reconcile::cluster_session::ClusterSession;
 use crate::core::reconcile::deadline::Deadline;
+use crate::etcd::certificates::{ExpiringSerials, Serial};
 use crate::fleet::members::etcd_client::EtcdClient;
 use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::servers::connections::Connections;
@@ -35,44 +38,53 @@ pub(crate) struct PriorMember {
     pub server_at_old_address: Option<ServerModel>,
 }
 
-/// The inputs and shared state of one create or update of a member.
-pub(crate) struct MemberApplyContext<'a> {
-    pub connections: &'a Connections,
-    pub decoded: &'a DecodedMember,
-    pub ca_keys: &'a CaKeys,
-    pub certificate_ledger: &'a CertificateLedger,
-    pub plan_changes_tls_revoked: bool,
+/// The certificates that Terraform's state has of a member's machine.
+pub(crate) struct MachineCertificates {
+    pub installed: BTreeSet<Serial>,
+    /// All that were issued, except the peer certificates, since the old member may still run.
+    pub to_revoke: ExpiringSerials,
+}
+
+/// What the plan, and the refresh before it, ask of an apply.
+pub(crate) struct PlannedChange {
+    pub changes_tls_revoked: bool,
     /// Whether neither the user nor an adoption chooses the data directory.
     pub uses_default_data_dir: bool,
     /// Whether to verify afterward that every member is connected to every other one.
     pub verify_peer_connections: bool,
+    /// Whether the plan, which had observed this machine, promised that the member does not restart.
+    pub promised_no_restart: bool,
+    pub repairs_permissions: bool,
+    pub was_found_unsettled: bool,
+    /// Whether the plan changes `snapshots.s3` of an existing member, and no recovery or rollback gives it a new cluster.
+    pub changes_bucket: bool,
+    /// Whether the plan gives a running member a place for snapshots that has none yet.
+    pub needs_first_snapshot: bool,
+    /// Whether the last refresh found that the member's data belongs to the member of another server.
+    pub may_have_another_members_data: bool,
+    pub prior_and_planned_cluster_size: PriorAndPlannedClusterSize,
+    /// Set if the member may be on a new machine after this apply.
+    pub possible_old_machine: Option<MachineCertificates>,
+}
+
+/// The inputs and shared state of one create or update of a member.
+pub(crate) struct MemberApplyContext<'a> {
+    pub connections: &'a Connections,
+    pub decoded: &'a DecodedMember,
+    pub plan: PlannedChange,
+    pub ca_keys: &'a CaKeys,
+    pub certificate_ledger: &'a CertificateLedger,
     /// Whether the member is already in Terraform's state, so that this is an update.
     pub exists_in_terraform_state: bool,
     pub prior_member: PriorMember,
     /// Whether the state records that the member has been part of a quorum of this cluster.
     pub was_ever_in_quorum: bool,
-    /// Whether the plan, which had observed this machine, promised that the member does not restart.
-    pub plan_promised_no_restart: bool,
-    pub plan_repairs_permissions: bool,
-    pub was_found_unsettled: bool,
-    /// Whether the plan changes `snapshots.s3` of an existing member, and no recovery or rollback gives it a new cluster.
-    pub plan_changes_bucket: bool,
-    /// Set if the bucket is to be tested once the member runs.
-    pub postponed_bucket_test: OnceLock<()>,
-    /// Whether the plan gives a running member a place for snapshots that has none yet.
-    pub needs_first_snapshot: bool,
-    /// Whether the last observation found leases of a restored snapshot that are still to be revoked.
-    pub has_restored_leases: AtomicBool,
     /// Whether the apply writes to the snapshot directory, and has not waited for its drive yet.
     pub has_to_wake_snapshot_drive: AtomicBool,
-    /// Whether the last refresh found that the member's data belongs to the member of another server.
-    pub may_have_another_members_data: bool,
     /// The checksum and source of the binary that the member is to run.
     pub expected_binary: ExpectedBinary,
     /// The changed addresses of the member and its peers.
     pub address_changes: AddressChanges,
-    pub prior_and_planned_cluster_size:
-        crate::core::membership::member::join_and_restart_order::PriorAndPlannedClusterSize,
     /// The time by which the whole create or update must be done.
     pub deadline: Deadline,
     /// The claim of the Terraform object that is to own the member.
@@ -81,8 +93,6 @@ pub(crate) struct MemberApplyContext<'a> {
     pub etcd_client: OnceLock<EtcdClient<'a>>,
     /// Notified when the member is about to start together with the other initial members.
     pub bootstrap_start_notifier: Notify,
-    /// A snapshot of an earlier cluster that was in the bucket when this cluster was bootstrapped empty.
-    pub earlier_cluster_snapshot_url: OnceLock<String>,
 }
 
 impl MemberApplyContext<'_> {

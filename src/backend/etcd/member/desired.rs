@@ -12,10 +12,11 @@ impl MemberApplyContext<'_> {
             cluster_token: member.cluster.token().to_owned(),
             initial_member_count: member.remaining_initial_members().len(),
             is_initial_member: member.is_initial_member(),
-            verify_peer_connections: self.verify_peer_connections,
+            verify_peer_connections: self.plan.verify_peer_connections,
             minor_version: version.major_minor().1,
             allows_downgrade: member.allow_downgrade == Some(true),
             has_scheduled_snapshots: member.snapshots.is_some(),
+            has_revocation_list: member.cluster.tls_enabled(),
             snapshot_count: member
                 .config
                 .iter()
@@ -23,11 +24,11 @@ impl MemberApplyContext<'_> {
                 .find(|(option, _)| *option == "snapshot-count")
                 .and_then(|(_, count)| count.parse().ok()),
             heals_wrong_voters: version.major_minor_patch() >= FIRST_HEALING_VERSION,
-            was_found_unsettled: self.was_found_unsettled,
+            was_found_unsettled: self.plan.was_found_unsettled,
             peer_addresses_changed: !self.address_changes.is_empty(),
             listed_peer_url_may_differ: self.address_changes.listed_peer_url_may_differ,
             expected_cluster_and_member_id: self.expected_cluster_and_member_id(),
-            prior_and_planned_cluster_size: self.prior_and_planned_cluster_size,
+            prior_and_planned_cluster_size: self.plan.prior_and_planned_cluster_size,
             other_server_restoring_snapshot: self.other_server_restoring_snapshot(),
         }
     }

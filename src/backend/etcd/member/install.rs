@@ -36,15 +36,14 @@ impl MemberApplyContext<'_> {
             check_ports_in_use: true,
             borrow_client_certificate: false,
             check_install_blockers: true,
-            check_other_data_dir: self.uses_default_data_dir,
+            check_other_data_dir: self.plan.uses_default_data_dir,
             check_unused_disk: false,
-            read_member_id_from_wal: self.may_have_another_members_data,
+            read_member_id_from_wal: self.plan.may_have_another_members_data,
             check_incoming_peer_connections: false,
             read_raft_snapshot: false,
             wake_snapshot_drive: self.has_to_wake_snapshot_drive.swap(false, Ordering::Relaxed),
         };
         let mut observed = observe::observe(host, member, layout, options).await?;
-        self.has_restored_leases.store(observed.permit.has_restored_leases, Ordering::Relaxed);
         if observed.binary.was_replaced {
             // Boxed: otherwise this future is part of every step's future, and those get too large for a thread's
             // stack.
@@ -149,20 +148,14 @@ impl MemberApplyContext<'_> {
     ) -> Result<Option<ObservedMemberServer>, MemberApplyError> {
         let keeps_files = start == StartMode::ResumeWithOldFiles;
         let observed = if !keeps_files {
-            Box::pin(self.test_bucket_if_required(host, observed, start)).await?;
             self.ensure_binaries_installed(host, observed).await?
         } else if observed.binary.version.is_none() {
             self.observe(host).await?
         } else {
             observed.clone()
         };
-        let has_learned = start == StartMode::Join && Box::pin(self.learn_revocations_of_peers()).await;
         // The unit names the binary, whose path may be known only now.
-        let plan = if (plan.is_up_to_date && !has_learned) || keeps_files {
-            None
-        } else {
-            Some(self.plan_install(&observed)?)
-        };
+        let plan = if plan.is_up_to_date || keeps_files { None } else { Some(self.plan_install(&observed)?) };
 
         let script = InstallScript { context: self, plan: plan.as_ref(), observed: &observed, start };
         Box::pin(script.stage_rollback_without_leases(host)).await?;
@@ -177,16 +170,13 @@ impl MemberApplyContext<'_> {
         Ok(Some(installed))
     }
 
-    /// Adds what the deletes since the refresh have revoked, and returns whether the peers have anything.
-    async fn learn_revocations_of_peers(&self) -> bool {
+    /// Adds what the deletes since the refresh have revoked.
+    pub(super) async fn learn_revocations_of_peers(&self) {
         let DecodedMember { member, layout, .. } = self.decoded;
-        let Some(target) = RevocationTarget::for_cluster(self.connections, &member.cluster, layout) else {
-            return false;
-        };
-        let revoked =
-            RevocationTarget { servers: member.other_servers(), ..target }.read_revoked().await.unwrap_or_default();
-        self.certificate_ledger.add_revoked(&revoked);
-        !revoked.is_empty()
+        if let Some(target) = RevocationTarget::for_cluster(self.connections, &member.cluster, layout) {
+            let revoked = RevocationTarget { servers: member.other_servers(), ..target }.read_revoked().await;
+            self.certificate_ledger.add_revoked(&revoked.unwrap_or_default());
+        }
     }
 
     /// Runs a script that installs the member, and observes its files in the same round trip.

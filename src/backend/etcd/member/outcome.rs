@@ -41,6 +41,9 @@ pub(crate) struct MemberApplyOutcome {
     pub lacks_etcdctl: bool,
     pub has_kubeadm: bool,
     pub snapshot_drive_fault: Option<super::observation::timers::SnapshotDriveFault>,
+    /// A snapshot of an earlier cluster that was in the bucket when this cluster was bootstrapped empty.
+    pub earlier_cluster_snapshot_url: Option<String>,
+    pub has_untested_bucket: bool,
     /// Why the server could not write to its bucket, if that did not stop the apply.
     pub bucket_test_failure: Option<String>,
 }

@@ -61,6 +61,8 @@ struct MemberBackend<'a, 'b> {
     /// Warnings about moved peers that the member did not connect to.
     peer_redial_warnings: Mutex<Vec<String>>,
     data_accepted_without_token: Mutex<Option<DataAcceptedWithoutToken>>,
+    /// A snapshot of an earlier cluster that was in the bucket when this cluster was bootstrapped empty.
+    earlier_cluster_snapshot_url: Mutex<Option<String>>,
     clock_skew_was_checked: OnceCell<()>,
     /// Set once this apply has restarted a member that was part of the quorum.
     was_restarted_while_healthy: OnceCell<()>,
@@ -245,6 +247,8 @@ impl Backend for MemberBackend<'_, '_> {
                 }
                 stage => stage,
             },
+            bucket_setup: self.context.bucket_setup(install_plan, observed),
+            has_restored_leases: observed.permit.has_restored_leases,
             previous_data_dir_with_data: observed.data.previous_dir.clone(),
             files_have_old_peer_url: observed
                 .configured_peer_url()
@@ -355,12 +359,7 @@ impl Backend for MemberBackend<'_, '_> {
     }
 
     async fn query_status(&self, caught_up: bool) -> Result<Result<Status, EtcdClientError>, MemberApplyError> {
-        let status = match self.context.query_status_requiring_health(self.context.etcd_client()?, caught_up).await {
-            Ok(status) => status,
-            Err(error) => return Ok(Err(error)),
-        };
-        // Clients are served from now on, so this can't wait for the other members.
-        Ok(Box::pin(self.context.revoke_restored_leases(self.host)).await?.map(|()| status))
+        Ok(self.context.query_status_requiring_health(self.context.etcd_client()?, caught_up).await)
     }
 
     fn reported_role(&self, status: &Status) -> ReportedRole {

@@ -1,6 +1,5 @@
 //! The short leases of a restored snapshot, which each initial member's server lists until they are revoked.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::DecodedMember;
@@ -46,9 +45,6 @@ impl MemberApplyContext<'_> {
         &self,
         host: &Host,
     ) -> Result<Result<(), EtcdClientError>, MemberApplyError> {
-        if !self.has_restored_leases.load(Ordering::Relaxed) {
-            return Ok(Ok(()));
-        }
         let DecodedMember { member, layout, .. } = self.decoded;
         let leases = self.read_restored_leases(host).await?;
         let api = match self.etcd_client()?.member_api(&member.server, TIMEOUT).await {
@@ -72,7 +68,6 @@ impl MemberApplyContext<'_> {
         let (own, _) =
             tokio::join!(host.run_checked(script), run_on_each_server(self.connections, &others, TIMEOUT, forget));
         own?;
-        self.has_restored_leases.store(false, Ordering::Relaxed);
         Ok(Ok(()))
     }
 }

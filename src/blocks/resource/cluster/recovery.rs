@@ -109,7 +109,7 @@ impl PlannedRecovery {
 /// The warning that reports a completed recovery or rollback, and what is left to do. `update_succeeded` is false if
 /// the cluster's update failed afterward.
 pub(super) fn recovery_done_warning(cluster: &str, recovery: &PlannedRecovery, update_succeeded: bool) -> Diagnostic {
-    let warning = match &recovery.source {
+    match &recovery.source {
         RecoverySource::SurvivorServer(survivor) if update_succeeded => warnings::cluster_recovered(cluster, survivor),
         RecoverySource::SnapshotFile(snapshot_file) if update_succeeded => {
             warnings::cluster_rolled_back(cluster, snapshot_file)
@@ -118,8 +118,7 @@ pub(super) fn recovery_done_warning(cluster: &str, recovery: &PlannedRecovery, u
             warnings::failed_after_recovery(cluster, format!("the data on {survivor}"))
         }
         RecoverySource::SnapshotFile(file) => warnings::failed_after_recovery(cluster, format!("the snapshot {file}")),
-    };
-    warning
+    }
 }
 
 /// The recovery or rollback that is still to be done, if any. A recovery from a survivor is done once the state has the

@@ -14,7 +14,7 @@ use super::{
     MemberResource, address_changes, auxiliary_services, data_without_token, decode_member, drift, expected_binary,
     issued_certificates, plan, revocation_list, snapshots,
 };
-use crate::backend::etcd::member::apply_context::MemberApplyContext;
+use crate::backend::etcd::member::apply_context::{MemberApplyContext, PlannedChange};
 use crate::backend::etcd::member::certificate_ledger::CertificateLedger;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::outcome::MemberApplyOutcome;
@@ -52,13 +52,7 @@ impl MemberResource {
                 if alarms.has_errors() {
                     return change.failure_response(alarms);
                 }
-                let mut response = change.success_response(&context, &outcome, alarms);
-                let MemberApplyRequest { prior_state, planned_state, .. } = &change.request;
-                let left = issued_certificates::left_on_old_machine(prior_state, planned_state, &response.state);
-                response.diagnostics.extend(
-                    issued_certificates::revoke_old_machine(&self.connections, &change.decoded_member, left).await,
-                );
-                response
+                change.success_response(&outcome, alarms)
             }
             Err(error @ MemberApplyError::Interrupted { member_was_started: true }) => {
                 change.interrupted_response(&error)
@@ -89,7 +83,7 @@ impl MemberResource {
     ) -> Diagnostics {
         match context.etcd_client() {
             // An initial member without a quorum can't report alarms yet.
-            Ok(etcd_client) if outcome.responded_with_quorum || !context.verify_peer_connections => {
+            Ok(etcd_client) if outcome.responded_with_quorum || !context.plan.verify_peer_connections => {
                 Box::pin(self.disarm_stale_alarms_and_warn(
                     &change.decoded_member,
                     etcd_client,
@@ -162,6 +156,24 @@ impl<'a> DecodedApplyRequest<'a> {
         }
     }
 
+    fn planned_change(&self) -> PlannedChange {
+        let MemberApplyRequest { prior_state: prior, planned_state: planned, .. } = &self.request;
+        PlannedChange {
+            changes_tls_revoked: revocation_list::changes_tls_revoked(prior, planned),
+            uses_default_data_dir: self.request.config.get(MEMBER.data_dir()).is_null()
+                && !drift::is_adoption_pending(prior),
+            verify_peer_connections: self.must_verify_peer_connections(),
+            promised_no_restart: super::restarts::plan_promised_no_restart(&self.request.private_state),
+            repairs_permissions: drift::has_wrong_permissions(prior),
+            was_found_unsettled: drift::is_unsettled(prior),
+            changes_bucket: self.changes_bucket_in_same_cluster(),
+            needs_first_snapshot: snapshots::needs_first_snapshot(prior, planned),
+            may_have_another_members_data: drift::has_copied_data(prior),
+            prior_and_planned_cluster_size: change_order_refusals::prior_and_planned_cluster_size(prior, planned),
+            possible_old_machine: issued_certificates::of_possible_old_machine(prior, planned),
+        }
+    }
+
     fn build_apply_context<'b>(&'b self, ca_keys: &'b CaKeys) -> MemberApplyContext<'b> {
         let prior = &self.request.prior_state;
         let planned = &self.request.planned_state;
@@ -169,36 +181,23 @@ impl<'a> DecodedApplyRequest<'a> {
         MemberApplyContext {
             connections: self.request.connections,
             decoded: decoded_member,
+            plan: self.planned_change(),
             ca_keys,
-            uses_default_data_dir: self.request.config.get(MEMBER.data_dir()).is_null()
-                && !drift::is_adoption_pending(prior),
             certificate_ledger: &self.certificate_ledger,
-            plan_changes_tls_revoked: revocation_list::changes_tls_revoked(prior, planned),
-            verify_peer_connections: self.must_verify_peer_connections(),
             exists_in_terraform_state: !prior.is_null(),
             prior_member: data_without_token::prior_member_from_state(prior, &decoded_member.member),
             was_ever_in_quorum: self.was_ever_in_quorum(),
-            plan_promised_no_restart: super::restarts::plan_promised_no_restart(&self.request.private_state),
             has_to_wake_snapshot_drive: self.writes_to_snapshot_directory().into(),
-            plan_repairs_permissions: drift::has_wrong_permissions(prior),
-            was_found_unsettled: drift::is_unsettled(prior),
-            plan_changes_bucket: self.changes_bucket_in_same_cluster(),
-            postponed_bucket_test: OnceLock::new(),
-            needs_first_snapshot: snapshots::needs_first_snapshot(prior, planned),
-            has_restored_leases: false.into(),
-            may_have_another_members_data: drift::has_copied_data(prior),
             expected_binary: expected_binary::from_state_and_plan(prior, planned),
             address_changes: address_changes::detect_address_changes(
                 &decoded_member.member,
                 &decoded_member.topology,
                 prior,
             ),
-            prior_and_planned_cluster_size: change_order_refusals::prior_and_planned_cluster_size(prior, planned),
             deadline: self.deadline.clone(),
             ownership_claim: &self.request.ownership_claim,
             etcd_client: OnceLock::new(),
             bootstrap_start_notifier: Notify::new(),
-            earlier_cluster_snapshot_url: OnceLock::new(),
         }
     }
 
@@ -228,8 +227,6 @@ impl<'a> DecodedApplyRequest<'a> {
         !verified
             || self.request.planned_state.get(MEMBER.member_id()).is_unknown()
             || drift::has_copied_data(&self.request.prior_state)
-            // They are revoked when it responds.
-            || drift::has_entry_for(&self.request.prior_state, self.decoded_member.layout.restored_leases_file().as_str())
     }
 
     /// Whether the member is new to a cluster whose data may have come from a snapshot or a survivor.
@@ -258,14 +255,9 @@ impl<'a> DecodedApplyRequest<'a> {
             .await
     }
 
-    fn success_response(
-        &self,
-        context: &MemberApplyContext<'_>,
-        outcome: &MemberApplyOutcome,
-        mut diagnostics: Diagnostics,
-    ) -> ApplyResponse {
+    fn success_response(&self, outcome: &MemberApplyOutcome, mut diagnostics: Diagnostics) -> ApplyResponse {
         let member = self.member();
-        if let Some(snapshot_file) = context.earlier_cluster_snapshot_url.get()
+        if let Some(snapshot_file) = &outcome.earlier_cluster_snapshot_url
             && self.is_first_report_of_message("earlier snapshots")
         {
             let cluster = &member.cluster.name;

@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ambient::clock;
-use crate::backend::etcd::member::{DecodedMember, removal};
+use crate::backend::etcd::member::apply_context::MachineCertificates;
 use crate::config::model::serials::{expiring_serials, expiring_serials_value};
 use crate::config::model::server::has_another_instance_id;
 use crate::config::schema::member::{CERTIFICATES, MEMBER};
 use crate::etcd::certificates::{ExpiringSerials, Serial};
-use crate::fleet::servers::connections::Connections;
-use crate::plugin::diagnostics::{Diagnostic, Severity};
 use crate::plugin::value::Value;
 
 pub(super) fn issued(state: &Value) -> ExpiringSerials {
@@ -61,24 +59,12 @@ pub(super) fn serials_that_may_stay(prior: &Value, planned: &Value) -> Option<BT
     })
 }
 
-/// What the old machine had, if the update from `prior` to `state` has moved the member to a new one. The old member may
-/// still run, so it keeps its peer certificates.
-pub(super) fn left_on_old_machine(prior: &Value, planned: &Value, state: &Value) -> ExpiringSerials {
-    let now_installed = installed(state);
-    match planned.get(MEMBER.member_id()).is_unknown() && now_installed.is_disjoint(&installed(prior)) {
-        true => issued(prior).without(&now_installed).without(&installed_for_peers(prior)),
-        false => ExpiringSerials::default(),
-    }
-}
-
-/// Revokes what the member's old machine had. Never fails.
-pub(super) async fn revoke_old_machine(
-    connections: &Connections,
-    DecodedMember { member, layout, .. }: &DecodedMember,
-    serials: ExpiringSerials,
-) -> Option<Diagnostic> {
-    let revocation = removal::revoke(connections, member, layout, serials, true).await?;
-    revocation.diagnostic(&format!("the old machine of server {}", member.server), Severity::Warning)
+/// The certificates of the member's machine in `prior`, if the update may move the member to a new one.
+pub(super) fn of_possible_old_machine(prior: &Value, planned: &Value) -> Option<MachineCertificates> {
+    planned.get(MEMBER.member_id()).is_unknown().then(|| MachineCertificates {
+        installed: installed(prior),
+        to_revoke: issued(prior).without(&installed_for_peers(prior)),
+    })
 }
 
 #[cfg(test)]

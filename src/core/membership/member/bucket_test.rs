@@ -6,9 +6,8 @@
 use super::StartMode;
 
 /// The situation in which a server gets new files for its bucket.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BucketSetup {
-    pub start: StartMode,
     /// Whether the member starts from the snapshot of a restore or a rollback.
     pub restores_snapshot: bool,
     pub member_is_running: bool,
@@ -17,8 +16,8 @@ pub struct BucketSetup {
 }
 
 impl BucketSetup {
-    pub fn requires_working_bucket(self) -> bool {
-        match self.start {
+    pub(super) fn requires_working_bucket(self, start: StartMode) -> bool {
+        match start {
             StartMode::Bootstrap => !self.restores_snapshot,
             StartMode::KeepRunning | StartMode::Restart => self.member_is_running && self.is_planned_change,
             _ => false,
@@ -32,25 +31,21 @@ mod tests {
 
     #[test]
     fn only_an_empty_bootstrap_and_a_change_of_a_running_member_need_the_bucket() {
-        let change = BucketSetup {
-            start: StartMode::KeepRunning,
-            restores_snapshot: false,
-            member_is_running: true,
-            is_planned_change: true,
-        };
-        let bootstrap =
-            BucketSetup { start: StartMode::Bootstrap, member_is_running: false, is_planned_change: false, ..change };
-        for setup in [change, BucketSetup { start: StartMode::Restart, ..change }, bootstrap] {
-            assert!(setup.requires_working_bucket(), "{setup:?}");
+        let change = BucketSetup { restores_snapshot: false, member_is_running: true, is_planned_change: true };
+        let new = BucketSetup { member_is_running: false, is_planned_change: false, ..change };
+        for (setup, start) in
+            [(change, StartMode::KeepRunning), (change, StartMode::Restart), (new, StartMode::Bootstrap)]
+        {
+            assert!(setup.requires_working_bucket(start), "{setup:?} {start:?}");
         }
-        for setup in [
-            BucketSetup { restores_snapshot: true, ..bootstrap },
-            BucketSetup { is_planned_change: false, ..change },
-            BucketSetup { start: StartMode::Restart, member_is_running: false, ..change },
-            BucketSetup { start: StartMode::Join, ..change },
-            BucketSetup { start: StartMode::ResumeWithData, ..change },
+        for (setup, start) in [
+            (BucketSetup { restores_snapshot: true, ..new }, StartMode::Bootstrap),
+            (BucketSetup { is_planned_change: false, ..change }, StartMode::KeepRunning),
+            (BucketSetup { member_is_running: false, ..change }, StartMode::Restart),
+            (change, StartMode::Join),
+            (change, StartMode::ResumeWithData),
         ] {
-            assert!(!setup.requires_working_bucket(), "{setup:?}");
+            assert!(!setup.requires_working_bucket(start), "{setup:?} {start:?}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! What was observed of a member's server and of its cluster.
 
+use super::bucket_test::BucketSetup;
 use super::{AdoptionStage, ClusterAndMemberId, ListedPeerUrls};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +73,10 @@ pub struct ObservedMember {
     /// Whether the installed files have a different peer URL than the desired one. The other members may know this
     /// member only by that URL.
     pub files_have_old_peer_url: bool,
+    /// Set if the server is to get new files for its bucket.
+    pub bucket_setup: Option<BucketSetup>,
+    /// Whether the server lists leases of a restored snapshot that are still to be revoked.
+    pub has_restored_leases: bool,
 }
 
 impl ObservedMember {
@@ -95,6 +100,8 @@ impl ObservedMember {
             certificate_has_expired: false,
             ca_has_expired: false,
             listens_on_lost_address: false,
+            bucket_setup: None,
+            has_restored_leases: false,
             port_in_use: None,
             last_run_minor_version: None,
             adoption_stage: None,

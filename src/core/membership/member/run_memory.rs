@@ -57,6 +57,11 @@ pub struct MemberRunMemory {
     pub began_or_canceled_downgrade: bool,
     /// Whether this member has tried the snapshot before an upgrade, or another one has taken it in this run.
     pub upgrade_snapshot_is_done: bool,
+    /// Whether an observation of this run found that the server gets new files for its bucket.
+    pub gets_new_bucket_files: bool,
+    pub has_tested_bucket: bool,
+    pub has_read_revocations_of_peers: bool,
+    pub has_revoked_restored_leases: bool,
 }
 
 impl MemberRunMemory {

@@ -89,6 +89,12 @@ pub enum Operation {
     /// Dial the peers that moved at their new addresses.
     RedialPeersAtNewAddresses,
     CountStartedInitialMembers,
+    /// Write a test object to the bucket that the server is about to get, and fail if that does not work.
+    TestBucket,
+    /// Ask the other servers which certificates were revoked since the refresh, so that a joining member refuses them.
+    ReadRevocationsOfPeers,
+    /// Revoke the short leases of the snapshot that the cluster was restored from, so that no outdated lock is held.
+    RevokeRestoredLeases,
     /// Have etcd validate and begin the downgrade of the cluster to the desired version.
     BeginDowngrade,
     /// End a downgrade that would keep the cluster below the desired version.

@@ -1,110 +1,25 @@
 //! The operations that are specific to standalone etcd, as opposed to k3s.
 
+mod backend;
+
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
+pub use backend::Backend;
+
 use super::{
-    DesiredMemberOnServer, EtcdOrK3sMemberLogic, MemberReconciler, RETRY_INTERVAL, ReconcileMemberError,
-    ReconciledMember, RestartOrJoin,
+    DesiredMemberOnServer, EtcdOrK3sMemberLogic, FAST_POLL_INTERVAL, MemberReconciler, RETRY_INTERVAL,
+    ReconcileMemberError, ReconciledMember, RestartOrJoin,
 };
 use crate::membership::member::{
-    AdoptionStage, ClusterVersions, DataDirState, DataOwnershipEvidence, MemberRefusal, MemberRunMemory,
-    MemberServiceState, ObservedCluster, ObservedMember, Operation, StartMode, Step,
-    may_start_during_other_members_change, next_step,
+    AdoptionStage, DataDirState, MemberRefusal, MemberRunMemory, MemberServiceState, ObservedCluster, ObservedMember,
+    Operation, StartMode, Step, may_start_during_other_members_change, next_step,
 };
 use crate::membership::quorum;
 use crate::reconcile::backend_traits::outdates_survey;
 use crate::reconcile::call_limits::{DeadlineAndCancellation, PEER_HEALTH_WAIT_TIMEOUT};
 use crate::reconcile::cluster_session::ClusterSession;
-
-/// Performs the operations that are specific to standalone etcd. Implementations do the I/O and make no decisions.
-pub trait Backend: super::Backend {
-    /// Puts the etcd binary that a restart needs on the server, if it is missing. Returns the new observation of the
-    /// server, or `None` if there was nothing to do.
-    fn fetch_binary_if_missing(
-        &self,
-        observation: &Self::ServerObservation,
-    ) -> impl Future<Output = Result<Option<Self::ServerObservation>, Self::Error>> + Send;
-    /// Whether the member's log holds entries that the desired etcd version can't read.
-    fn log_is_unreadable_by_desired_version(
-        &self,
-        observation: &Self::ServerObservation,
-    ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
-    /// Returns the minor version of etcd that the member runs, or ran last. Implementations must find it even if the
-    /// member does not respond.
-    fn current_minor_version(
-        &self,
-        observation: &Self::ServerObservation,
-    ) -> impl Future<Output = Result<Option<u64>, Self::Error>> + Send;
-    /// Queries the versions of all members. For a downgrade, `downgrade_from` is the minor version that this member is
-    /// downgraded from.
-    fn query_member_versions(
-        &self,
-        downgrade_from: Option<u64>,
-    ) -> impl Future<Output = Result<ClusterVersions, Self::Error>> + Send;
-    /// Enables the cluster's downgrade to the desired version if `begins` is true, and otherwise cancels the downgrade
-    /// in progress.
-    fn begin_or_cancel_downgrade(&self, begins: bool) -> impl Future<Output = Result<(), Self::Error>> + Send;
-    /// Has the server take a snapshot, if it takes scheduled ones already. Returns whether it did.
-    fn take_snapshot_before_upgrade(&self) -> impl Future<Output = Result<bool, Self::Error>> + Send;
-    /// Queries other machines about the member whose data is on this server.
-    fn query_data_ownership(
-        &self,
-        observation: &Self::ServerObservation,
-        survey: Option<&Self::MemberSurvey>,
-    ) -> impl Future<Output = Result<DataOwnershipEvidence, Self::Error>> + Send;
-    /// Makes the member's system user the owner of the data, and writes the cluster's token. `has_quorum` is true if a
-    /// quorum has confirmed the IDs in the data.
-    fn chown_data_and_write_cluster_token(
-        &self,
-        observation: &Self::ServerObservation,
-        has_quorum: bool,
-    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
-    fn renew_certificates(
-        &self,
-        observation: &Self::ServerObservation,
-    ) -> impl Future<Output = Result<Self::ServerObservation, Self::Error>> + Send;
-    /// Stops the member, and leaves its data and files in place.
-    fn stop(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
-    /// Makes the member reconnect to its peers at their current addresses.
-    fn redial_peers_at_new_addresses(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
-    /// Stops the service that ran the member before its adoption, and starts the provider's service with the same data.
-    fn adopt_from_foreign_service(
-        &self,
-        observation: &Self::ServerObservation,
-        survey: Option<&Self::MemberSurvey>,
-    ) -> impl Future<Output = Result<Self::ServerObservation, Self::Error>> + Send;
-    /// Returns the member to the service that ran it before the adoption. `Ok` holds the error that reports the failed
-    /// adoption to the user. Fails if the member's peer URL may have changed already.
-    fn revert_adoption(
-        &self,
-        observation: &Self::ServerObservation,
-    ) -> impl Future<Output = Result<Self::Error, Self::Error>> + Send;
-    /// Changes the member's peer URL to the one with its host name, if the other members can connect to it by that
-    /// name. Returns whether the URL changed.
-    fn set_stable_name_peer_url_if_reachable(
-        &self,
-        survey: &Self::MemberSurvey,
-    ) -> impl Future<Output = Result<bool, Self::Error>> + Send;
-    /// Restores the peer URLs that the member had in `survey`.
-    fn restore_peer_urls(&self, survey: &Self::MemberSurvey) -> impl Future<Output = ()> + Send;
-    /// Records on the server that the member's adoption is complete.
-    fn mark_adoption_complete(&self) -> impl Future<Output = Result<(), Self::Error>> + Send;
-    /// The servers of the healthy members that refuse a connection from this server to their peer port.
-    fn peers_refusing_connection(&self, survey: &Self::MemberSurvey) -> impl Future<Output = Vec<String>> + Send;
-    /// Whether this member refuses connections to its peer port from a server that has no healthy member.
-    fn peer_port_refuses_joining_servers(&self, survey: &Self::MemberSurvey) -> impl Future<Output = bool> + Send;
-    /// Adds the member as a learner, and waits until the others can resolve its name.
-    fn add_learner(&self, survey: &Self::MemberSurvey) -> impl Future<Output = Result<(), Self::Error>> + Send;
-    /// Whether the member says that it leads. That is only a hint, which no quorum has confirmed.
-    fn leads_by_own_status(&self) -> impl Future<Output = bool> + Send;
-    /// Adds the desired peer URL to the member's entry in the member list, and keeps the existing URLs.
-    fn add_peer_url(&self, survey: &Self::MemberSurvey) -> impl Future<Output = Result<(), Self::Error>> + Send;
-    /// Makes the desired peer URL the only one in the member's entry in the member list.
-    fn remove_old_peer_urls(&self, survey: &Self::MemberSurvey)
-    -> impl Future<Output = Result<(), Self::Error>> + Send;
-}
 
 /// Creates or updates an etcd member until it matches its desired state.
 ///
@@ -155,6 +70,7 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
         run.run_memory.restart_must_precede_joins = observed.adoption_stage.is_some();
         run.run_memory.servers_refusing_connections.clear();
         run.run_memory.upgrade_snapshot_is_done |= run.session.once_per_run.has_snapshot_before_upgrade();
+        run.run_memory.gets_new_bucket_files |= observed.bucket_setup.is_some();
         run.query_versions_if_minor_changes().await?;
 
         let step = next_step(&observed, &run.run_memory, &run.desired.member);
@@ -200,6 +116,12 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
                 run.run_memory.began_or_canceled_downgrade = true;
             }
             Operation::TakeSnapshotBeforeUpgrade => run.take_snapshot_before_upgrade().await?,
+            Operation::TestBucket => {
+                backend.test_bucket(&run.server_observation).await?;
+                run.run_memory.has_tested_bucket = true;
+            }
+            Operation::ReadRevocationsOfPeers => run.read_revocations_of_peers().await?,
+            Operation::RevokeRestoredLeases => run.revoke_restored_leases().await?,
             Operation::SetStableNamePeerUrl => run.switch_to_stable_name_peer_url().await?,
             Operation::RedialPeersAtNewAddresses => run.redial_peers_and_check_quorum().await?,
             Operation::AddLearner => {
@@ -347,6 +269,32 @@ impl<B: Backend> MemberReconciler<'_, B> {
         self.run_memory.upgrade_snapshot_is_done = true;
         if outcome? {
             self.session.once_per_run.record_snapshot_before_upgrade();
+        }
+        Ok(())
+    }
+
+    /// Fetches the binary first, so that no download comes between the answers and the start.
+    async fn read_revocations_of_peers(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+        if let Some(observation) = self.backend.fetch_binary_if_missing(&self.server_observation).await? {
+            self.server_observation = observation;
+        }
+        self.server_observation = self.backend.read_revocations_of_peers(&self.server_observation).await?;
+        self.run_memory.has_read_revocations_of_peers = true;
+        Ok(())
+    }
+
+    /// After a failure that may pass, as in an election, the loop waits for the member's health again.
+    async fn revoke_restored_leases(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+        let started_at = Instant::now();
+        match self.backend.revoke_restored_leases().await? {
+            Ok(()) => self.run_memory.has_revoked_restored_leases = true,
+            Err(reason) if self.limits.deadline.has_passed() => {
+                return Err(self.backend.no_response_error(started_at.elapsed(), reason).await.into());
+            }
+            Err(_) => {
+                self.run_memory.reported_role = None;
+                self.sleep(FAST_POLL_INTERVAL).await?;
+            }
         }
         Ok(())
     }

@@ -67,6 +67,10 @@ pub(super) struct Simulation {
     /// Whether the Terraform state that is being applied lacks the private keys of the CAs.
     pub lacks_ca_keys: bool,
     pub bootstraps_from_snapshot: bool,
+    /// The tokens of the restored clusters that still have the leases of their snapshot.
+    pub tokens_with_restored_leases: BTreeSet<u32>,
+    /// The Terraform objects whose delete has removed a member, and has not revoked its certificates yet.
+    pub objects_with_unrevoked_certificates: Vec<TerraformObjectId>,
     pub is_k3s: bool,
     /// Whether the log begins with a lower cluster version, after which a start of etcd 3.6 saves a snapshot.
     pub has_late_initial_member: bool,
@@ -132,6 +136,8 @@ impl Simulation {
             room_for_new_members: None,
             lacks_ca_keys: false,
             bootstraps_from_snapshot: false,
+            tokens_with_restored_leases: BTreeSet::new(),
+            objects_with_unrevoked_certificates: Vec::new(),
             is_k3s: false,
             has_late_initial_member: false,
             ca_generation: 0,

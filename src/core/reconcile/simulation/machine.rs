@@ -87,6 +87,8 @@ pub(super) struct Machine {
     /// Whether the snapshot to bootstrap from has been uploaded to the machine.
     pub has_uploaded_snapshot: bool,
     pub bootstraps_from_snapshot: bool,
+    /// Whether the machine has the list of the restored snapshot's leases that are still to be revoked.
+    pub lists_restored_leases: bool,
     /// Whether the machine's permit is for a single-member cluster from the snapshot of a rollback.
     pub has_rollback_bootstrap_permit: bool,
     /// The record that a rollback has written on the machine, if any.
@@ -177,6 +179,7 @@ impl Machine {
             is_peer_port_taken: false,
             has_uploaded_snapshot: false,
             bootstraps_from_snapshot: false,
+            lists_restored_leases: false,
             has_rollback_bootstrap_permit: false,
             rollback_record: None,
             staged_rollback: None,
@@ -341,6 +344,7 @@ impl Machine {
         self.peers_in_regular_config.clear();
         self.cluster_token_in_bootstrap_permit = None;
         self.has_rollback_bootstrap_permit = false;
+        self.lists_restored_leases = false;
         self.rollback_record = None;
         self.staged_rollback = None;
         self.member_list_in_join_permit = None;

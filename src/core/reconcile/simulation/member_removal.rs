@@ -54,13 +54,25 @@ impl RemovalBackend<'_> {
             planned_cluster_outcome,
         };
         match remove_member(self, &self.process.session, &request, &self.limits).await {
-            Ok(()) => CallOutcome::Done,
+            Ok(()) => self.finish(),
             Err(RemoveMemberError::Refused(refusal)) => CallOutcome::Failed(CallError::MemberRemovalRefused(refusal)),
             Err(RemoveMemberError::TimedOutWaitingForTurn(_)) => CallOutcome::Failed(CallError::TimedOut),
             Err(RemoveMemberError::Interrupted) => CallOutcome::Interrupted { member_is_running: false },
             Err(RemoveMemberError::OwnedByNewerTerraformObject) => CallOutcome::Done,
             Err(RemoveMemberError::StepFailed(error)) => CallOutcome::Failed(error),
         }
+    }
+
+    /// Checks that the object does not leave the state, which alone has the numbers, before its certificates are revoked.
+    fn finish(&self) -> CallOutcome {
+        let mut simulation = self.simulation.lock();
+        if simulation.objects_with_unrevoked_certificates.contains(self.terraform_object_id) {
+            if self.limits.is_interrupted() {
+                return CallOutcome::Interrupted { member_is_running: false };
+            }
+            simulation.record_violation(format!("s{} has left, and its certificates work", self.server));
+        }
+        CallOutcome::Done
     }
 }
 
@@ -255,7 +267,11 @@ impl RemoveMember for RemovalBackend<'_> {
                     self.server
                 ));
             }
-            Ok(simulation.remove_member(survey.cluster_index, id))
+            let is_removed = simulation.remove_member(survey.cluster_index, id);
+            if is_removed && survey.own_id == Some(id) {
+                simulation.objects_with_unrevoked_certificates.push(self.terraform_object_id.clone());
+            }
+            Ok(is_removed)
         };
         self.simulation.retry_until_member_list_confirms(&self.limits, remove, || async {}).await
     }
@@ -326,6 +342,14 @@ impl Backend for RemovalBackend<'_> {
         Ok(())
     }
 
+    async fn revoke_certificates(&self, (): &()) {
+        if !self.limits.is_interrupted() {
+            let mut simulation = self.simulation.lock();
+            simulation.objects_with_unrevoked_certificates.retain(|object| object != self.terraform_object_id);
+            simulation.count_event("certificates revoked");
+        }
+    }
+
     fn leave_files_on_failed_disk(&self, error: CallError) -> Result<(), CallError> {
         let mut simulation = self.simulation.lock();
         if !simulation.machines[self.server].has_failed_disk {
@@ -344,6 +368,10 @@ impl Backend for RemovalBackend<'_> {
         simulation.log_event(|| format!("s{} off its server: {decision:?}", self.server));
         if simulation.machines[self.server].has_failed_disk {
             return Err(CallError::Unreachable);
+        }
+        if matches!(decision, LeaveDecision::StopAndKeepData | LeaveDecision::LeaveRunningForClusterDelete) {
+            // No member stays that could accept them.
+            simulation.objects_with_unrevoked_certificates.retain(|object| object != self.terraform_object_id);
         }
         if *decision == LeaveDecision::LeaveRunningForClusterDelete && simulation.machines[self.server].is_running() {
             simulation.count_event("left running");

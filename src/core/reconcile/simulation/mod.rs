@@ -103,6 +103,8 @@ const EVENTS_SCENARIOS_MUST_COVER: &[&str] = &[
     "port taken",
     "view not written",
     "founded from a snapshot",
+    "restored leases revoked",
+    "certificates revoked",
     "cut off while it was cleared",
     "created before the delete",
     "left to its new object",

@@ -19,7 +19,7 @@ impl MemberApplyContext<'_> {
     /// only if its ID differs from the state's, or the last refresh suspected a copy.
     pub(crate) async fn detect_other_servers_member_id(&self, status: &Status) -> Option<DataDamage> {
         let DecodedMember { member, topology, .. } = self.decoded;
-        let stored_id = member.member_id.as_deref().filter(|_| !self.may_have_another_members_data);
+        let stored_id = member.member_id.as_deref().filter(|_| !self.plan.may_have_another_members_data);
         if stored_id.and_then(|id| u64::from_str_radix(id, 16).ok()) == Some(status.member_id) {
             return None;
         }

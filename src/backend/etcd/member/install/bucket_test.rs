@@ -1,14 +1,15 @@
 //! Tests that a server can write to its bucket. If a failure is no error, the test waits until the member runs, so that
 //! a silent store does not delay a repair.
 
+use super::plan::InstallPlan;
 use crate::backend::etcd::member::DecodedMember;
 use crate::backend::etcd::member::apply_context::MemberApplyContext;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observation::timers::FaultySnapshotSetting;
 use crate::backend::etcd::member::parts::scheduled_snapshots::bucket_files_change;
+use crate::core::membership::member::MemberServiceState;
 use crate::core::membership::member::bucket_test::BucketSetup;
-use crate::core::membership::member::{MemberServiceState, StartMode};
 use crate::host::server_text_sanitizing::to_single_line;
 use crate::host::{Host, RunError, Secret};
 
@@ -38,35 +39,30 @@ async fn run_test(
 }
 
 impl MemberApplyContext<'_> {
-    /// Tests the bucket, or postpones the test, if the server is about to get new files for it.
-    pub(super) async fn test_bucket_if_required(
+    /// The situation in which the server gets new files for its bucket, if it does.
+    pub(in crate::backend::etcd::member) fn bucket_setup(
         &self,
-        host: &Host,
+        plan: &InstallPlan,
         observed: &ObservedMemberServer,
-        start: StartMode,
-    ) -> Result<(), MemberApplyError> {
-        if !bucket_files_change(self.decoded, observed)? {
-            return Ok(());
-        }
-        let setup = BucketSetup {
-            start,
+    ) -> Option<BucketSetup> {
+        bucket_files_change(&self.decoded.layout, &plan.files, observed).then(|| BucketSetup {
             restores_snapshot: observed.permit.restore.is_some(),
             member_is_running: observed.service.state == MemberServiceState::Running
                 && !observed.service.is_crash_looping,
-            is_planned_change: self.plan_changes_bucket,
-        };
-        if !setup.requires_working_bucket() {
-            self.postponed_bucket_test.get_or_init(|| ());
-            return Ok(());
-        }
+            is_planned_change: self.plan.changes_bucket,
+        })
+    }
+
+    /// Tests the bucket that the server is about to get. Returns the URL of another cluster's snapshot, if it found one.
+    pub(in crate::backend::etcd::member) async fn test_new_bucket(
+        &self,
+        host: &Host,
+        observed: &ObservedMemberServer,
+    ) -> Result<Option<String>, MemberApplyError> {
         let DecodedMember { member, layout, .. } = self.decoded;
         let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
         match run_test(host, self.decoded, s3.and_then(|s3| s3.secret_key_to_write(layout, observed))).await? {
-            TestResult::Passed(Some(url)) if start == StartMode::Bootstrap => {
-                self.earlier_cluster_snapshot_url.get_or_init(|| url);
-                Ok(())
-            }
-            TestResult::Passed(_) => Ok(()),
+            TestResult::Passed(earlier_snapshot) => Ok(earlier_snapshot),
             TestResult::Failed(why) => Err(MemberApplyError::SnapshotScheduleBlocked {
                 server: self.decoded.member.server.clone(),
                 setting: FaultySnapshotSetting::Bucket,
@@ -75,9 +71,8 @@ impl MemberApplyContext<'_> {
         }
     }
 
-    /// Runs the test of the bucket if it was postponed. Returns why it failed, or did not finish.
-    pub(in crate::backend::etcd::member) async fn run_postponed_bucket_test(&self, host: &Host) -> Option<String> {
-        self.postponed_bucket_test.get()?;
+    /// Tests the bucket that the server has got. Returns why the test failed, or did not finish.
+    pub(in crate::backend::etcd::member) async fn test_installed_bucket(&self, host: &Host) -> Option<String> {
         match run_test(host, self.decoded, None).await {
             Ok(TestResult::Passed(_)) => None,
             Ok(TestResult::Failed(why)) => Some(why),

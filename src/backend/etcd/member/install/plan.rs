@@ -87,7 +87,7 @@ impl MemberApplyContext<'_> {
             files.extend(differences.desired_files);
             parts_needing_steps.extend(differences.needs_install_steps.then_some(part));
         }
-        if self.plan_promised_no_restart
+        if self.plan.promised_no_restart
             && observed.service.state == MemberServiceState::Running
             && !observed.service.restart_pending
             && !restart_reasons.is_empty()
@@ -149,7 +149,7 @@ impl MemberApplyContext<'_> {
                 expected_binary,
                 certificates,
                 revoked,
-                plan_changes_tls_revoked: self.plan_changes_tls_revoked,
+                plan_changes_tls_revoked: self.plan.changes_tls_revoked,
             }),
         }
     }

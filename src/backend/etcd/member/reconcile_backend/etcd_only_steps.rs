@@ -5,8 +5,9 @@ use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::service::stop::stop;
 use crate::backend::etcd::member::versions::change::{V2Search, begin_or_cancel_downgrade};
 use crate::backend::etcd::member::{DecodedMember, binary};
-use crate::core::membership::member::{ClusterVersions, DataOwnershipEvidence};
+use crate::core::membership::member::{ClusterVersions, DataOwnershipEvidence, MemberServiceState};
 use crate::core::reconcile::member::{self, Backend};
+use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::free_disk_space::room_for_new_member;
 use crate::fleet::members::survey::Survey;
 
@@ -58,6 +59,25 @@ impl member::etcd::Backend for MemberBackend<'_, '_> {
 
     async fn take_snapshot_before_upgrade(&self) -> Result<bool, MemberApplyError> {
         self.context.take_snapshot_before_upgrade(self.host).await
+    }
+
+    async fn test_bucket(&self, observation: &ObservationWithInstallPlan) -> Result<(), MemberApplyError> {
+        let earlier_snapshot = Box::pin(self.context.test_new_bucket(self.host, &observation.observed)).await?;
+        let is_bootstrap = observation.observed.service.state != MemberServiceState::Running;
+        *self.earlier_cluster_snapshot_url.lock() = earlier_snapshot.filter(|_| is_bootstrap);
+        Ok(())
+    }
+
+    async fn read_revocations_of_peers(
+        &self,
+        observation: &ObservationWithInstallPlan,
+    ) -> Result<ObservationWithInstallPlan, MemberApplyError> {
+        Box::pin(self.context.learn_revocations_of_peers()).await;
+        self.context.with_install_plan(observation.observed.clone())
+    }
+
+    async fn revoke_restored_leases(&self) -> Result<Result<(), EtcdClientError>, MemberApplyError> {
+        Box::pin(self.context.revoke_restored_leases(self.host)).await
     }
 
     async fn query_data_ownership(

@@ -4,43 +4,74 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::{MemberBackend, ObservationWithInstallPlan};
-use crate::backend::etcd::member::DecodedMember;
-use crate::backend::etcd::member::apply_context::MemberApplyContext;
+use crate::backend::etcd::member::apply_context::{MachineCertificates, MemberApplyContext};
 use crate::backend::etcd::member::data::ownership::DataAcceptedWithoutToken;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observe::{self, ObserveOptions};
 use crate::backend::etcd::member::outcome::MemberApplyOutcome;
+use crate::backend::etcd::member::{DecodedMember, removal};
 use crate::core::membership::bootstrap::initial_etcd_ids::{ClusterId, MemberId};
 use crate::core::membership::data::damage::DataDamage;
 use crate::core::membership::member::MemberRefusal;
 use crate::core::reconcile::member::{self, DesiredMemberOnServer, ReconcileMemberError};
+use crate::etcd::certificates::ExpiringSerials;
 use crate::etcd::release::Arch;
 use crate::fleet::members::borrow_certificate::client_of_server;
 use crate::fleet::members::cluster_turn::ClusterTurnError;
 use crate::host::Host;
+use crate::plugin::diagnostics::Severity;
 
 impl MemberApplyContext<'_> {
-    /// Creates or updates the member, until it runs as desired.
+    /// Creates or updates the member, until it runs as desired. These are all steps before and after the loop. A step that
+    /// depends on an observation belongs in the loop, as an operation that `core` decides.
     ///
     /// # Errors
     ///
     /// [`MemberApplyError`]. After any error, the next apply continues from the state that was reached.
     pub(crate) async fn run(&mut self) -> Result<MemberApplyOutcome, MemberApplyError> {
         let host = self.connect().await?.with_deadline(self.deadline.clone());
-        if self.plan_repairs_permissions {
+        if self.plan.repairs_permissions {
             Box::pin(self.repair_permissions(&host)).await?;
         }
         let upload_time = Box::pin(self.upload_binaries(&host)).await?;
         self.deadline.exclude(upload_time);
         let host = host.with_deadline(self.deadline.clone());
         self.borrow_certificate_if_no_ca_key(&host).await?;
+
         let mut outcome = self.reconcile(&host).await?;
-        outcome.bucket_test_failure = Box::pin(self.run_postponed_bucket_test(&host)).await;
-        if self.needs_first_snapshot && outcome.snapshot_drive_fault.is_none() {
+
+        if outcome.has_untested_bucket {
+            outcome.bucket_test_failure = Box::pin(self.test_installed_bucket(&host)).await;
+        }
+        if self.plan.needs_first_snapshot && outcome.snapshot_drive_fault.is_none() {
             self.start_first_snapshot(&host).await?;
         }
+        if let Some(old_machine) = &self.plan.possible_old_machine {
+            Box::pin(self.revoke_old_machine(old_machine, &outcome)).await;
+        }
         Ok(outcome)
+    }
+
+    /// Revokes what the member's old machine had, if the member has moved to a new one.
+    async fn revoke_old_machine(&self, old_machine: &MachineCertificates, outcome: &MemberApplyOutcome) {
+        let DecodedMember { member, layout, .. } = self.decoded;
+        let installed =
+            ExpiringSerials::of_certificates(outcome.certificate_pems_by_name.values().map(String::as_str)).serials();
+        if installed.is_disjoint(&old_machine.installed)
+            && let Some(revocation) = removal::revoke(
+                self.connections,
+                member,
+                layout,
+                old_machine.to_revoke.clone().without(&installed),
+                true,
+            )
+            .await
+            && let Some(warning) =
+                revocation.diagnostic(&format!("the old machine of server {}", member.server), Severity::Warning)
+        {
+            self.connections.warn_after_change(warning);
+        }
     }
 
     async fn connect(&self) -> Result<Host, MemberApplyError> {
@@ -58,6 +89,7 @@ impl MemberApplyContext<'_> {
             host,
             peer_redial_warnings: Mutex::default(),
             data_accepted_without_token: Mutex::default(),
+            earlier_cluster_snapshot_url: Mutex::default(),
             clock_skew_was_checked: OnceCell::new(),
             was_restarted_while_healthy: OnceCell::new(),
         };
@@ -74,11 +106,7 @@ impl MemberApplyContext<'_> {
             }
         };
         match outcome {
-            Ok(reconciled) => {
-                let redial_warnings = backend.peer_redial_warnings.into_inner();
-                let accepted = *backend.data_accepted_without_token.lock();
-                Ok(self.build_outcome(reconciled, redial_warnings, accepted))
-            }
+            Ok(reconciled) => Ok(self.build_outcome(reconciled, &backend)),
             Err(error) => Err(self.to_apply_error(error).await),
         }
     }
@@ -165,9 +193,9 @@ impl MemberApplyContext<'_> {
     fn build_outcome(
         &self,
         reconciled: member::ReconciledMember<MemberBackend<'_, '_>>,
-        peer_redial_warnings: Vec<String>,
-        data_accepted_without_token: Option<DataAcceptedWithoutToken>,
+        backend: &MemberBackend<'_, '_>,
     ) -> MemberApplyOutcome {
+        let data_accepted_without_token = *backend.data_accepted_without_token.lock();
         let responded_with_quorum = reconciled.status.is_some();
         let (member_id, cluster_id) = match (&reconciled.status, data_accepted_without_token) {
             (Some(status), _) => (Some(MemberId(status.member_id)), Some(ClusterId(status.cluster_id))),
@@ -188,12 +216,14 @@ impl MemberApplyContext<'_> {
             certificate_expiry: install_plan.certificates.expiry_by_certificate_kind,
             certificate_pems_by_name: install_plan.certificates.leaf_pems_by_file_name,
             peer_verification: reconciled.peer_connection_verification.unwrap_or_default(),
-            peer_redial_warnings,
+            peer_redial_warnings: backend.peer_redial_warnings.lock().clone(),
             data_accepted_without_token,
             reconnect_service_state: observed.reconnect_service_state,
             has_kubeadm: observed.has_kubeadm,
             lacks_etcdctl: observed.binary.lacks_etcdctl,
             snapshot_drive_fault: observed.scheduled_snapshots.drive_fault,
+            earlier_cluster_snapshot_url: backend.earlier_cluster_snapshot_url.lock().clone(),
+            has_untested_bucket: reconciled.has_untested_bucket,
             bucket_test_failure: None,
         }
     }

@@ -37,6 +37,11 @@ impl MemberSimulation {
             ) => {
                 unreachable!("no version changes here")
             }
+            Step::PerformOperation(
+                Operation::TestBucket | Operation::ReadRevocationsOfPeers | Operation::RevokeRestoredLeases,
+            ) => {
+                unreachable!("this member has no bucket, no TLS and no snapshot")
+            }
             Step::InstallAndStart(StartMode::ResumeWithOldFiles) => {
                 prop_assert!(
                     !live_cluster

@@ -183,8 +183,11 @@ impl SimulatedClusterBackend<'_> {
             if let Err(violation) = simulation.check_bootstrap_invariants(token, self.peer_ports) {
                 simulation.record_violation(violation);
             }
+            let has_leases = permit.snapshot.is_some() && !simulation.is_k3s;
+            simulation.tokens_with_restored_leases.extend(has_leases.then_some(token));
             let machine = &mut simulation.machines[server];
             machine.bootstraps_from_snapshot = permit.snapshot.is_some();
+            machine.lists_restored_leases = has_leases;
             machine.peers_in_bootstrap_config.clear();
             machine.has_bootstrapped_marker = false;
             machine.cluster_token_in_bootstrap_permit = Some(token);

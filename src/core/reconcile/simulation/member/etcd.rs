@@ -43,6 +43,37 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
         self.run_script(|_| Ok(true)).await
     }
 
+    async fn test_bucket(&self, _: &Machine) -> Result<(), CallError> {
+        self.run_script(|_| Ok(())).await
+    }
+
+    async fn read_revocations_of_peers(&self, observation: &Machine) -> Result<Machine, CallError> {
+        self.simulation.simulate_latency().await;
+        Ok(observation.clone())
+    }
+
+    async fn revoke_restored_leases(&self) -> Result<Result<(), ()>, CallError> {
+        let revoke = |simulation: &mut Simulation| {
+            let data = simulation.machines[self.plan.server].data_if_running();
+            let reaches_leader =
+                data.is_some_and(|data| simulation.reaches_leader(data.cluster_index, self.plan.server));
+            if reaches_leader && simulation.tokens_with_restored_leases.remove(&self.cluster_token) {
+                simulation.count_event("restored leases revoked");
+            }
+            Ok(reaches_leader)
+        };
+        if !self.run_script(revoke).await? {
+            return Ok(Err(()));
+        }
+        self.run_script(|simulation| {
+            for server in &self.plan.cluster_servers {
+                simulation.machines[*server].lists_restored_leases &= !simulation.machines[*server].is_up;
+            }
+            Ok(Ok(()))
+        })
+        .await
+    }
+
     async fn query_data_ownership(
         &self,
         observation: &Machine,

@@ -265,6 +265,9 @@ impl ScenarioRunner {
             return Err("nothing is to be done, and there is no cluster".to_owned());
         };
 
+        if simulation.tokens_with_restored_leases.contains(&history.token) {
+            return Err("nothing is to be done, and the cluster has the leases of its snapshot".to_owned());
+        }
         // There may be others: members whose create failed when they ran already, on servers that are to have none.
         let voter_servers: ServerSet = voters(history.member_list()).map(|(_, entry)| entry.server).collect();
         if !self.config.member_servers.is_subset(&voter_servers) {

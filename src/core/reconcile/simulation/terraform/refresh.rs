@@ -95,6 +95,8 @@ impl MemberResourceState {
             || machine.has_foreign_service
             || machine.has_adoption_marker;
         self.has_drift |= simulation.is_k3s && machine.restart_pending;
+        // The real plan also shows this while the cluster waits for its other initial members.
+        self.has_drift |= machine.lists_restored_leases && machine.knows_leader;
         self.has_drift |= !simulation.is_k3s && machine.token.is_none();
         self.has_drift |=
             is_superseded_by_newer_object(Some(&self.terraform_object_id), machine.owning_terraform_object.as_ref());
