@@ -7,6 +7,7 @@ pub mod ca_keys;
 pub mod cluster;
 pub mod failed_update_state;
 pub(crate) mod firewall_flows;
+pub mod incomplete_cluster_argument;
 pub mod k3s;
 pub mod last_change;
 pub mod member_move_refusal;

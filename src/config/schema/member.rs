@@ -297,7 +297,7 @@ fn cluster_argument_attributes() -> Vec<Attribute> {
             .described_input_schema("The CAs of the cluster. Their private keys are write-only, and never in this resource's state.")
             .nested(cas.into())
             .check(cluster::check_has_both_cas),
-        CLUSTER.default_data_dir().described_input_schema("The default data directory. Default: `/var/lib/etcd/<name>`."),
+        CLUSTER.default_data_dir().described_input_schema("The default data directory."),
         CLUSTER.replaced_tokens().described_input_schema("Internal."),
         cluster::revoked_certificates_attribute(),
     ].into_iter().chain(cluster::leader_choice_attributes()).chain(cluster::snapshot_writer_attributes()))

@@ -48,7 +48,7 @@ impl MemberResource {
             if let Ok(data_dir) = data_dir_after_adopted_member(&host, cluster_name).await {
                 planned.set(
                     MEMBER.data_dir(),
-                    data_dir.map_or_else(|| super::plan::default_data_dir(planned), Value::from),
+                    data_dir.map_or_else(|| planned.get(MEMBER.cluster().default_data_dir()).clone(), Value::from),
                 );
             }
             return Diagnostics::new();

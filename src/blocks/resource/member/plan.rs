@@ -103,17 +103,7 @@ fn mark_changing_results_unknown(prior: &Value, planned: &mut Value) {
 /// Gives a member the default data directory, if nothing has chosen another one.
 pub(super) fn set_default_data_dir(config: &Value, planned: &mut Value) {
     if config.get(MEMBER.data_dir()).is_null() && planned.get(MEMBER.data_dir()).is_unknown() {
-        planned.set(MEMBER.data_dir(), default_data_dir(planned));
-    }
-}
-
-/// The cluster's `default_data_dir`. A `cluster` argument without it can't say that its servers are new.
-pub(super) fn default_data_dir(block: &Value) -> Value {
-    match block.get(MEMBER.cluster().default_data_dir()) {
-        Value::Null => {
-            block.known(MEMBER.cluster().name()).map_or(Value::Unknown, |name| data_dir_in_package_dir(name).into())
-        }
-        dir => dir.clone(),
+        planned.set(MEMBER.data_dir(), planned.get(MEMBER.cluster().default_data_dir()).clone());
     }
 }
 
@@ -271,8 +261,7 @@ fn is_same_version(one: &Value, other: &Value) -> bool {
 ///
 /// If `data_dir` is not a valid data directory.
 pub(super) fn member_file_layout(block: &Value, cluster: &ClusterName) -> Result<Layout, Diagnostic> {
-    let default = default_data_dir(block);
-    Layout::new(cluster, block.known(MEMBER.data_dir()).or(default.as_str()))
+    Layout::new(cluster, block.known(MEMBER.data_dir()).or(block.known(MEMBER.cluster().default_data_dir())))
         .map_err(|error| schema::data_dir_error(&error))
 }
 
