@@ -49,8 +49,6 @@ pub struct Mistake {
     pub options: &'static [&'static str],
     /// Gets the value of each of them, which is empty if it is not set.
     pub is_made_by: fn(&[&str]) -> bool,
-    /// Whether the configuration file shows the mistake. It lacks what has no effect.
-    pub is_in_file: bool,
     pub effect: &'static str,
     pub edit: &'static str,
 }
@@ -59,28 +57,24 @@ pub static MISTAKES: [Mistake; 4] = [
     Mistake {
         options: &[COMPACTION_MODE_OPTION, COMPACTION_RETENTION_OPTION],
         is_made_by: |values| values[0] == "revision" && values[1].parse::<u64>().is_err(),
-        is_in_file: true,
         effect: "etcd never compacts, and the database grows until it is full",
         edit: "Give `auto-compaction-retention` a number of revisions without a unit, such as \"10000\", or remove `auto-compaction-mode`",
     },
     Mistake {
         options: &[MAX_LEARNERS_OPTION],
         is_made_by: |values| harm_of_option(MAX_LEARNERS_OPTION, values[0]).is_some(),
-        is_in_file: true,
         effect: "no member can join, so you could neither add nor replace one",
         edit: "Remove `max-learners`, or set it to 1 or more",
     },
     Mistake {
         options: &[FEATURE_GATES_OPTION],
         is_made_by: |values| values[0].split(',').any(|entry| !entry.trim().is_empty() && !entry.contains('=')),
-        is_in_file: false,
         effect: "a gate without a setting has no effect",
         edit: "Add `=true` or `=false` to each gate, or remove it",
     },
     Mistake {
         options: &[HTTP_URLS_OPTION],
         is_made_by: |values| !values[0].is_empty() && urls::first_tcp_listener(values[0]).is_none(),
-        is_in_file: true,
         effect: "the provider can't read the member's metrics, by which it checks every restart",
         edit: "Add a URL with a TCP port, such as \"https://127.0.0.1:2382\", or remove the option",
     },

@@ -186,18 +186,3 @@ pub(crate) async fn observe_process(
         .line("service_values MainPID,NRestarts \"$unit\" 2>/dev/null | tell_pairs unit.");
     Ok(ServiceProcess::from_output(&host.run_checked(&script).await?))
 }
-
-/// The options of each member that the cluster has on these servers, as far as they respond.
-pub(crate) async fn read_configuration_files(
-    connections: &Connections,
-    cluster: &str,
-    servers: &BTreeMap<String, ServerModel>,
-    time_limit: Duration,
-) -> Vec<yaml::Options> {
-    let script = &Script::new("reading the member's configuration")
-        .set("cluster", cluster)
-        .line("tell_file config \"/etc/etcd/$cluster/etcd.yaml\"");
-    let read = |_, host: Host| async move { host.run_checked(script).await };
-    let outputs = run_on_each_server(connections, servers, time_limit, read).await.into_values().flatten();
-    outputs.filter_map(|output| yaml::parse_options(output.multiline_value("config")?).ok()).collect()
-}

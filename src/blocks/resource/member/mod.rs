@@ -178,9 +178,12 @@ impl Resource for MemberResource {
         diagnostics.append(adoption_diagnostics);
         diagnostics.extend(download_checks::check_upload(&request.prior, &planned));
         diagnostics.extend(cipher_suites::check_cipher_suites(&planned));
-        let option_checks =
-            option_values::check_option_values(&self.connections, &request.prior, &planned, &request.config);
-        diagnostics.append(Box::pin(option_checks).await);
+        diagnostics.append(option_values::check_option_values(
+            &self.connections,
+            &request.prior,
+            &planned,
+            &request.config,
+        ));
         diagnostics.append(self.check_ca_keys(&planned, &request.config));
         snapshots::plan_default_directory(&request.config, &mut planned);
         diagnostics.extend(snapshots::check_encryption(&request.prior, &planned, &request.config));

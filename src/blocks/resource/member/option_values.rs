@@ -15,32 +15,33 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::{Value, from_value};
 
 /// All members usually have the same `config`, so only the first one of a run warns.
-pub(super) async fn check_option_values(
+pub(super) fn check_option_values(
     connections: &Connections,
     prior: &Value,
     planned: &Value,
     config: &Value,
 ) -> Diagnostics {
     let cluster = planned.known(MEMBER.cluster().name()).unwrap_or_default();
-    let mut mistakes = find_new_mistakes(prior, planned);
-    // A mistake that the cluster already runs with must not keep a lost member from being replaced.
-    if prior.is_null() && !mistakes.is_empty() {
-        let servers = planned.known(MEMBER.cluster().servers()).into_iter().flatten();
-        let servers = servers.filter_map(|(name, server)| Some((name.clone(), from_value(server).ok()?)));
-        let files =
-            read_configuration_files(connections, cluster, &BTreeMap::from_iter(servers), REFRESH_TIMEOUT).await;
-        mistakes.retain(|(mistake, _)| !files.iter().any(|file| may_have_mistake(file, mistake)));
-    }
-
     let token = MEMBER.cluster().token();
+    // A mistake that the cluster already runs with must not keep a lost member from being replaced.
+    let joins_existing_cluster = prior.is_null() && is_existing_cluster(connections, planned);
     let is_recovering = !config.get(MEMBER.cluster().recovery()).is_null() && prior.get(token) != planned.get(token);
-    let severity = if is_recovering { Severity::Warning } else { Severity::Error };
-    let mistakes = mistakes.into_iter().map(|(mistake, values)| warnings::option_mistaken(mistake, values, severity));
+    let severity = if is_recovering || joins_existing_cluster { Severity::Warning } else { Severity::Error };
+    let mistakes = find_new_mistakes(prior, planned)
+        .into_iter()
+        .map(|(mistake, values)| warnings::option_mistaken(mistake, values, severity));
     let is_reported = |diagnostic: &Diagnostic| {
         diagnostic.severity == Severity::Error
             || connections.cluster_session(cluster).once_per_run.mark_reported_if_first_in_run(&diagnostic.detail)
     };
     find_blocked_locks(prior, planned).into_iter().chain(mistakes).filter(is_reported).collect()
+}
+
+/// A new cluster learns its `default_data_dir` in its create, which also finds that it is not bootstrapped.
+fn is_existing_cluster(connections: &Connections, member: &Value) -> bool {
+    let is_bootstrapped = |token| connections.cluster_session(token).cluster_observations.is_bootstrapped();
+    member.known(MEMBER.cluster().default_data_dir()).is_some()
+        && member.known(MEMBER.cluster().token()).and_then(is_bootstrapped) != Some(false)
 }
 
 fn find_blocked_locks(prior: &Value, planned: &Value) -> Vec<Diagnostic> {
@@ -71,12 +72,6 @@ fn find_new_mistakes<'a>(prior: &Value, planned: &'a Value) -> Vec<(&'static Mis
     MISTAKES.iter().filter_map(with_values).collect()
 }
 
-fn may_have_mistake(file: &Options, mistake: &Mistake) -> bool {
-    let text = |value: &serde_json::Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let values = Vec::from_iter(mistake.options.iter().map(|option| file.get(*option).map(text).unwrap_or_default()));
-    !mistake.is_in_file || (mistake.is_made_by)(&Vec::from_iter(values.iter().map(String::as_str)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -89,13 +84,13 @@ mod tests {
         Value::object([("config", Value::Map(config)), ("cluster", Value::object([("token", "t".into())]))])
     }
 
-    async fn refusals(prior: &Value, planned: &Value) -> Vec<&'static str> {
-        let findings = check_option_values(&Connections::default(), prior, planned, planned).await;
+    fn refusals(prior: &Value, planned: &Value) -> Vec<&'static str> {
+        let findings = check_option_values(&Connections::default(), prior, planned, planned);
         findings.iter().filter(|one| one.severity == Severity::Error).filter_map(|one| one.code).collect()
     }
 
-    #[tokio::test]
-    async fn only_a_new_or_changed_value_is_refused() {
+    #[test]
+    fn only_a_new_or_changed_value_is_refused() {
         for (key, value, expected) in [
             ("max-txn-ops", "0", &["option-blocks-revert"][..]),
             ("max-txn-ops", "1", &[]),
@@ -107,15 +102,15 @@ mod tests {
             (FEATURE_GATES_OPTION, "A=true, LeaseCheckpoint=false,", &[]),
         ] {
             let planned = member(&[(key, value.into())]);
-            assert_eq!(refusals(&Value::Null, &planned).await, expected, "{key}");
-            assert_eq!(refusals(&member(&[(key, "5000".into())]), &planned).await, expected, "{key}");
-            assert!(refusals(&planned, &planned).await.is_empty(), "{key}");
-            assert!(refusals(&planned, &member(&[])).await.is_empty(), "{key}");
+            assert_eq!(refusals(&Value::Null, &planned), expected, "{key}");
+            assert_eq!(refusals(&member(&[(key, "5000".into())]), &planned), expected, "{key}");
+            assert!(refusals(&planned, &planned).is_empty(), "{key}");
+            assert!(refusals(&planned, &member(&[])).is_empty(), "{key}");
         }
     }
 
-    #[tokio::test]
-    async fn the_http_pages_need_a_listener_that_a_tunnel_reaches() {
+    #[test]
+    fn the_http_pages_need_a_listener_that_a_tunnel_reaches() {
         for (urls, expected) in [
             ("unix://pages:1", MISTAKEN),
             ("https://127.0.0.1:0", MISTAKEN),
@@ -123,8 +118,8 @@ mod tests {
             ("https://[::]:2382", &[]),
         ] {
             let planned = member(&[("listen-client-http-urls", urls.into())]);
-            assert_eq!(refusals(&member(&[]), &planned).await, expected, "{urls}");
-            assert!(refusals(&planned, &member(&[])).await.is_empty(), "{urls}");
+            assert_eq!(refusals(&member(&[]), &planned), expected, "{urls}");
+            assert!(refusals(&planned, &member(&[])).is_empty(), "{urls}");
         }
     }
 
@@ -139,8 +134,8 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn the_mode_revision_needs_a_plain_number() {
+    #[test]
+    fn the_mode_revision_needs_a_plain_number() {
         for (mode, retention, expected) in [
             ("revision".into(), "1h".into(), MISTAKEN),
             ("revision".into(), Value::Null, MISTAKEN),
@@ -151,17 +146,28 @@ mod tests {
             (Value::Unknown, Value::Null, &[]),
         ] {
             let planned = member(&[(COMPACTION_MODE_OPTION, mode), (COMPACTION_RETENTION_OPTION, retention)]);
-            assert_eq!(refusals(&member(&[]), &planned).await, expected, "{planned:?}");
-            assert!(refusals(&planned, &planned).await.is_empty());
+            assert_eq!(refusals(&member(&[]), &planned), expected, "{planned:?}");
+            assert!(refusals(&planned, &planned).is_empty());
         }
     }
 
-    #[tokio::test]
-    async fn no_mistake_blocks_a_recovery_but_a_leftover_one_excuses_none() {
+    #[test]
+    fn a_new_member_of_an_existing_cluster_only_gets_a_warning() {
+        let mut planned = member(&[("max-learners", "0".into())]);
+        planned.set(MEMBER.cluster().default_data_dir(), Value::Unknown);
+        assert_eq!(refusals(&Value::Null, &planned), MISTAKEN);
+        planned.set(MEMBER.cluster().default_data_dir(), "/var/lib/etcd-members/main");
+        let findings = check_option_values(&Connections::default(), &Value::Null, &planned, &planned);
+        assert!(!findings.is_empty() && !findings.has_errors(), "{findings:?}");
+        assert_eq!(refusals(&member(&[]), &planned), MISTAKEN);
+    }
+
+    #[test]
+    fn no_mistake_blocks_a_recovery_but_a_leftover_one_excuses_none() {
         let mut planned = member(&[("max-learners", "0".into())]);
         planned.set(MEMBER.cluster().recovery(), Value::object([("survivor", "a1".into())]));
-        assert_eq!(refusals(&member(&[]), &planned).await, MISTAKEN);
+        assert_eq!(refusals(&member(&[]), &planned), MISTAKEN);
         planned.set(MEMBER.cluster().token(), "new");
-        assert!(refusals(&member(&[]), &planned).await.is_empty() && refusals(&Value::Null, &planned).await.is_empty());
+        assert!(refusals(&member(&[]), &planned).is_empty() && refusals(&Value::Null, &planned).is_empty());
     }
 }
