@@ -49,7 +49,6 @@ variable "etcd_config" {
 variable "etcd_version" {
   description = "The version of etcd."
   type        = string
-  default     = "3.6.16"
 }
 
 variable "leader_networks" {

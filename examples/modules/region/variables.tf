@@ -52,7 +52,6 @@ variable "cluster" {
 variable "etcd_version" {
   description = "The version of etcd."
   type        = string
-  default     = "3.6.16"
 }
 
 variable "etcd_binary" {

@@ -97,6 +97,7 @@ impl<'a> Deployment<'a> {
             r#"module "etcd" {{
               source          = "./modules/cluster"
               servers         = {{ {servers} }}
+              etcd_version    = "{DEFAULT_ETCD_VERSION}"
               etcd_binary     = {{ host_path = "/opt/etcd/{DEFAULT_ETCD_VERSION}" }}
               etcd_config     = {{ log-level = "warn" }}
               leader_networks = [{:?}]

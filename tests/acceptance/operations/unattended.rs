@@ -173,6 +173,7 @@ module "etcd" {{
   source      = "{source}/examples/modules/cluster"
   servers     = {{ a1 = {{ network = "a", private_address = "10.0.0.11", public_address = "203.0.113.11" }} }}
   etcd_binary = {{ host_path = "/opt/etcd/{ETCD_VERSION}" }}
+  etcd_version = "{ETCD_VERSION}"
 }}
 output "endpoints" {{ value = module.etcd.endpoints.public }}
 "#
