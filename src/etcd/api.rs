@@ -6,13 +6,13 @@
 mod auth;
 mod auth_revision_retry;
 mod cluster_version;
-mod currency;
 mod errors;
 mod grpc_channel;
 mod http_pages;
 pub mod keys;
 mod leases;
 mod maintenance;
+mod recent_read_proof;
 mod rejection_reason;
 mod response_limits;
 mod running_client_port;
@@ -129,7 +129,7 @@ pub struct MemberApi {
     member_name: String,
     /// Set once the cluster is known to have no member that runs etcd 3.4.
     cluster_known_newer_than_3_4: Arc<OnceLock<()>>,
-    currency: currency::Currency,
+    recent_read_proof: recent_read_proof::RecentReadProof,
 }
 
 impl MemberApi {
@@ -176,7 +176,7 @@ impl MemberApi {
             dialer,
             member_name,
             cluster_known_newer_than_3_4: Arc::default(),
-            currency: currency::Currency::default(),
+            recent_read_proof: recent_read_proof::RecentReadProof::default(),
         })
     }
 
@@ -231,7 +231,7 @@ impl MemberApi {
         let mut client = self.raw_client();
         // The value of that key, if there is one, stays on the server.
         let request = client.get("health", Some(GetOptions::new().with_count_only()));
-        self.currency.prove_by(self.call_with_timeout("get", timeout, request)).await.map(drop)
+        self.recent_read_proof.prove_by(self.call_with_timeout("get", timeout, request)).await.map(drop)
     }
 
     /// Whether the leader in this member's `status` may exist. A member that does not count itself as a voter holds no

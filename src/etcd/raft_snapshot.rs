@@ -103,7 +103,7 @@ pub fn reported_snapshots(output: &ScriptOutput) -> Option<ObservedSnapshots> {
     Some(ObservedSnapshots {
         newest: reported_files(output)?.pop().map(|file| file.snapshot),
         configured_count: output.value("snapshot-count").and_then(|count| count.parse().ok()),
-        earlier_verdict: output.value("wrong-voters").and_then(|json| serde_json::from_str(json).ok()),
+        earlier_finding: output.value("wrong-voters").and_then(|json| serde_json::from_str(json).ok()),
     })
 }
 

@@ -82,7 +82,7 @@ pub struct ObservedSnapshots {
     pub newest: Option<RaftSnapshot>,
     /// The `snapshot-count` in the configuration that the process was started with.
     pub configured_count: Option<u64>,
-    pub earlier_verdict: Option<WrongVoters>,
+    pub earlier_finding: Option<WrongVoters>,
 }
 
 /// The members that a snapshot is compared with.
@@ -102,7 +102,7 @@ impl CurrentMembers {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum SettlingState {
     Settled,
     /// A restart may give the member old voters, until this many entries have been appended.
     Unsettled {
@@ -113,7 +113,7 @@ pub enum Standing {
     Wrong,
 }
 
-impl Standing {
+impl SettlingState {
     pub(crate) fn unsettled(snapshot_count: u64) -> Self {
         match snapshot_count {
             ..=MAX_SNAPSHOT_COUNT => Self::Unsettled { entries: snapshot_count + 1 },
@@ -124,15 +124,17 @@ impl Standing {
 
 impl ObservedSnapshots {
     /// Judges a member that runs this minor version of etcd.
-    pub fn standing(&self, minor_version: u64, members: &CurrentMembers) -> Standing {
-        let unsettled = Standing::unsettled(effective_snapshot_count(self.configured_count, minor_version));
+    pub fn settling_state(&self, minor_version: u64, members: &CurrentMembers) -> SettlingState {
+        let unsettled = SettlingState::unsettled(effective_snapshot_count(self.configured_count, minor_version));
         let Some(snapshot) = &self.newest else {
-            return if members.never_changed() { Standing::Settled } else { unsettled };
+            return if members.never_changed() { SettlingState::Settled } else { unsettled };
         };
         match WrongVoters::find(snapshot, &members.roles) {
-            None => Standing::Settled,
+            None => SettlingState::Settled,
             // A later version has healed the member, but not its snapshot, which a downgrade would start from.
-            Some(_) if minor_version <= AFFECTED_MINOR && self.shows_wrong_member(&members.roles) => Standing::Wrong,
+            Some(_) if minor_version <= AFFECTED_MINOR && self.shows_wrong_member(&members.roles) => {
+                SettlingState::Wrong
+            }
             Some(_) => unsettled,
         }
     }
@@ -141,7 +143,7 @@ impl ObservedSnapshots {
     fn shows_wrong_member(&self, listed: &RaftRoles) -> bool {
         let difference = self.newest.as_ref().and_then(|snapshot| WrongVoters::find(snapshot, listed));
         difference
-            .zip(self.earlier_verdict.as_ref())
+            .zip(self.earlier_finding.as_ref())
             .is_some_and(|(difference, earlier)| earlier.is_repeated_by(&difference))
     }
 }

@@ -12,7 +12,7 @@ use super::cluster_session::ClusterSession;
 use crate::membership::member::{DesiredMember, MemberRefusal};
 use crate::membership::member_list::{MemberList, MemberListEntry};
 use crate::membership::settling::{
-    AFFECTED_MINOR, CurrentMembers, RaftSnapshot, Standing, WrongVoters, effective_snapshot_count,
+    AFFECTED_MINOR, CurrentMembers, RaftSnapshot, SettlingState, WrongVoters, effective_snapshot_count,
 };
 
 /// A member that is 5,000 entries behind gets the whole database, so all have to apply a round before the next one.
@@ -40,26 +40,30 @@ pub(crate) struct Settler<'a, A> {
 }
 
 /// The members that concern one settling, as they were before it.
-pub(crate) struct Standings {
+pub(crate) struct SettlingStates {
     list: MemberList,
-    by_server: BTreeMap<String, Standing>,
-    /// The standings of the settled members, if their snapshots prove nothing.
-    settled_if_doubted: BTreeMap<String, Standing>,
+    by_server: BTreeMap<String, SettlingState>,
+    /// The states of the settled members, if their snapshots prove nothing.
+    settled_if_doubted: BTreeMap<String, SettlingState>,
     /// The server of a member that is to restart, and whose snapshots can't be read, as before its adoption.
     unobserved_server: Option<String>,
 }
 
-impl Standings {
+impl SettlingStates {
     pub(crate) fn entries_needed(&self) -> Option<u64> {
-        let entries = |standing: &Standing| match standing {
-            Standing::Unsettled { entries } => Some(*entries),
+        let entries = |settling_state: &SettlingState| match settling_state {
+            SettlingState::Unsettled { entries } => Some(*entries),
             _ => None,
         };
         self.by_server.values().filter_map(entries).max()
     }
 
-    fn servers_with(&self, is_wanted: impl Fn(&Standing) -> bool) -> Vec<String> {
-        self.by_server.iter().filter(|(_, standing)| is_wanted(standing)).map(|(server, _)| server.clone()).collect()
+    fn servers_with(&self, is_wanted: impl Fn(&SettlingState) -> bool) -> Vec<String> {
+        self.by_server
+            .iter()
+            .filter(|(_, settling_state)| is_wanted(settling_state))
+            .map(|(server, _)| server.clone())
+            .collect()
     }
 }
 
@@ -75,35 +79,35 @@ pub(crate) enum RestartClearance {
 impl<A: EtcdAdmin> Settler<'_, A> {
     /// Settles the members after a start, or a change of the member list.
     pub(crate) async fn settle(&self) {
-        if let Some(standings) = self.survey_standings().await {
-            self.append_and_verify(&standings).await;
+        if let Some(states) = self.survey_settling_states().await {
+            self.append_and_verify(&states).await;
         }
     }
 
     /// Settles the members after a removal, whatever their snapshots have. A snapshot from before the removed member's
     /// join has the right voters too, and two changes follow it.
     pub(crate) async fn settle_after_removal(&self) {
-        if let Some(mut standings) = self.survey_standings().await {
-            standings.by_server.append(&mut standings.settled_if_doubted);
-            self.append_and_verify(&standings).await;
+        if let Some(mut states) = self.survey_settling_states().await {
+            states.by_server.append(&mut states.settled_if_doubted);
+            self.append_and_verify(&states).await;
         }
     }
 
-    pub(crate) async fn survey_standings(&self) -> Option<Standings> {
-        self.observe_standings(&self.current_list().await?, None).await
+    pub(crate) async fn survey_settling_states(&self) -> Option<SettlingStates> {
+        self.observe_settling_states(&self.current_list().await?, None).await
     }
 
     /// Settles the members before the one that `list` was made for restarts as `desired`.
     pub(crate) async fn settle_before_restart(&self, list: &MemberList, desired: &DesiredMember) -> RestartClearance {
-        let Some(standings) = self.observe_standings(list, Some(desired)).await else {
+        let Some(states) = self.observe_settling_states(list, Some(desired)).await else {
             return RestartClearance::Granted;
         };
-        let mut wrong = standings.servers_with(|standing| *standing == Standing::Wrong);
-        wrong.extend(self.append_and_verify(&standings).await);
+        let mut wrong = states.servers_with(|settling_state| *settling_state == SettlingState::Wrong);
+        wrong.extend(self.append_and_verify(&states).await);
         wrong.retain(|server| list.member_id_on_server(server) != list.own_id);
         if !wrong.is_empty() && !desired.heals_wrong_voters {
             RestartClearance::Refused(MemberRefusal::OthersCountWrongVoters(wrong))
-        } else if standings.entries_needed().is_some() {
+        } else if states.entries_needed().is_some() {
             RestartClearance::GrantedAfterSettling
         } else {
             RestartClearance::Granted
@@ -115,7 +119,11 @@ impl<A: EtcdAdmin> Settler<'_, A> {
     }
 
     /// Judges the healthy members that run 3.6, and the one that is about to. `None` if there is none.
-    async fn observe_standings(&self, list: &MemberList, restart: Option<&DesiredMember>) -> Option<Standings> {
+    async fn observe_settling_states(
+        &self,
+        list: &MemberList,
+        restart: Option<&DesiredMember>,
+    ) -> Option<SettlingStates> {
         let restarts = |entry: &MemberListEntry| restart.filter(|_| Some(entry.id) == list.own_id);
         let if_concerned = |entry: &MemberListEntry| {
             let minor = entry.minor_version?;
@@ -130,7 +138,7 @@ impl<A: EtcdAdmin> Settler<'_, A> {
         let log = self.admin.raft_log().await?;
         let servers: Vec<String> = minors.keys().cloned().collect();
         let (snapshots, positions) = tokio::join!(log.observe_snapshots(&servers), log.positions(&servers));
-        let mut standings = Standings {
+        let mut states = SettlingStates {
             list: list.clone(),
             by_server: BTreeMap::new(),
             settled_if_doubted: BTreeMap::new(),
@@ -143,44 +151,45 @@ impl<A: EtcdAdmin> Settler<'_, A> {
                 cluster_id: position.cluster_id,
                 any_was_removed: self.session.cluster_observations.was_any_member_removed(),
             };
-            let standing = match (snapshots.get(&server), restart) {
-                (Some(snapshots), _) => snapshots.standing(minor, &members),
+            let settling_state = match (snapshots.get(&server), restart) {
+                (Some(snapshots), _) => snapshots.settling_state(minor, &members),
                 // The entries reach all members, so once is enough.
                 (None, Some(desired))
                     if list.member_id_on_server(&server) == list.own_id
                         && self.session.once_per_run.reserve_settling_unobserved_member() =>
                 {
-                    standings.unobserved_server = Some(server.clone());
-                    Standing::unsettled(effective_snapshot_count(desired.snapshot_count, minor))
+                    states.unobserved_server = Some(server.clone());
+                    SettlingState::unsettled(effective_snapshot_count(desired.snapshot_count, minor))
                 }
                 (None, _) => continue,
             };
-            if let Standing::CountTooHigh(count) = standing {
+            if let SettlingState::CountTooHigh(count) = settling_state {
                 log.record(SettlingFinding::CountTooHigh { server: server.clone(), count }).await;
             }
-            if let (Standing::Settled, Some(snapshots)) = (standing, snapshots.get(&server)) {
+            if let (SettlingState::Settled, Some(snapshots)) = (settling_state, snapshots.get(&server)) {
                 let count = effective_snapshot_count(snapshots.configured_count, minor);
-                standings.settled_if_doubted.insert(server.clone(), Standing::unsettled(count));
+                states.settled_if_doubted.insert(server.clone(), SettlingState::unsettled(count));
             }
-            standings.by_server.insert(server, standing);
+            states.by_server.insert(server, settling_state);
         }
-        Some(standings)
+        Some(states)
     }
 
     /// Appends the entries that the unsettled members need. Returns the servers of those that turn out to be wrong.
-    async fn append_and_verify(&self, standings: &Standings) -> Vec<String> {
-        let (Some(entries), Some(log)) = (standings.entries_needed(), self.admin.raft_log().await) else {
+    async fn append_and_verify(&self, states: &SettlingStates) -> Vec<String> {
+        let (Some(entries), Some(log)) = (states.entries_needed(), self.admin.raft_log().await) else {
             return Vec::new();
         };
-        let mut unsettled = standings.servers_with(|standing| matches!(standing, Standing::Unsettled { .. }));
+        let mut unsettled =
+            states.servers_with(|settling_state| matches!(settling_state, SettlingState::Unsettled { .. }));
         tracing::info!("appending {entries} empty log entries, for a raft snapshot on {}", unsettled.join(", "));
         let mut wrong = BTreeMap::new();
-        if let Some(start_index) = self.append(&log, &standings.list, entries).await {
-            unsettled.retain(|server| Some(server) != standings.unobserved_server.as_ref());
+        if let Some(start_index) = self.append(&log, &states.list, entries).await {
+            unsettled.retain(|server| Some(server) != states.unobserved_server.as_ref());
             let snapshots = self.await_snapshots(&log, &unsettled, start_index).await;
-            let roles = standings.list.raft_roles();
+            let roles = states.list.raft_roles();
             wrong.extend(snapshots.iter().filter_map(|(server, snapshot)| {
-                WrongVoters::find(snapshot, &roles).map(|verdict| (server.clone(), verdict))
+                WrongVoters::find(snapshot, &roles).map(|finding| (server.clone(), finding))
             }));
             unsettled.retain(|server| !snapshots.contains_key(server));
             // Only an unchanged list proves anything.

@@ -141,7 +141,7 @@ impl MemberApi {
         loop {
             let options = GetOptions::new().with_range(end).with_limit(limit).with_revision(revision);
             let read = self.call_with_timeout("get", timeout, client.get(start_key, Some(options)));
-            let mut page = match self.currency.prove_by(read).await {
+            let mut page = match self.recent_read_proof.prove_by(read).await {
                 Err(ApiError::ResponseTooLarge { .. }) => return Ok(KeyListing::TooLarge),
                 page => page?,
             };
@@ -192,7 +192,7 @@ impl MemberApi {
         keys: [&str; 2],
         timeout: Duration,
     ) -> Result<Option<[KeyValue; 2]>, ApiError> {
-        if !self.currency.is_proved() {
+        if !self.recent_read_proof.is_proved() {
             return Ok(None);
         }
         let gets = keys.map(|key| TxnOp::get(key, Some(GetOptions::new().with_serializable())));

@@ -34,9 +34,9 @@ impl<'a> MemberRaftLog<'a> {
         Self(etcd_client.share())
     }
 
-    async fn store_verdict(&self, server: &str, verdict: &WrongVoters) -> anyhow::Result<()> {
+    async fn store_finding(&self, server: &str, finding: &WrongVoters) -> anyhow::Result<()> {
         let path = format!("/etc/etcd/{}/wrong-voters", self.0.cluster.name);
-        let file = root_only_one_line_file(path, &serde_json::to_string(verdict)?);
+        let file = root_only_one_line_file(path, &serde_json::to_string(finding)?);
         let script = Script::new("noting that the member counts other voters").write_file(&file);
         self.0.connect_to_server(server, QUERY_TIMEOUT).await?.run_checked(&script).await?;
         Ok(())
@@ -45,14 +45,14 @@ impl<'a> MemberRaftLog<'a> {
     async fn record_finding(&self, finding: SettlingFinding) {
         let cluster = &self.0.cluster.name;
         let warning = match finding {
-            SettlingFinding::Wrong(verdicts) => {
-                for (server, verdict) in &verdicts {
+            SettlingFinding::Wrong(findings) => {
+                for (server, finding) in &findings {
                     // Without the file, the next apply finds the same again.
-                    if let Err(error) = self.store_verdict(server, verdict).await {
+                    if let Err(error) = self.store_finding(server, finding).await {
                         tracing::warn!("{server}: {error}");
                     }
                 }
-                wrong_members::warning(&self.0, verdicts.into_keys().collect()).await
+                wrong_members::warning(&self.0, findings.into_keys().collect()).await
             }
             SettlingFinding::CountTooHigh { server, count } => warnings::count_too_high(&self.0, &server, count),
             SettlingFinding::Unfinished(servers) => Some(warnings::member_not_settled(cluster, servers)),

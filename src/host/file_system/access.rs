@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::privilege_safety::PRIVILEGE_FUNCTIONS;
 use crate::core::membership::member::file_access::{
-    ObservedFile, ObservedFiles, OpenQuestions, Permissions, ServiceIds, Verdict,
+    FileAccessFinding, ObservedFile, ObservedFiles, OpenQuestions, Permissions, ServiceIds,
 };
 use crate::host::server_text_sanitizing::to_single_line;
 use crate::host::shell_quoting::quote;
@@ -78,11 +78,11 @@ pub(crate) fn record_answers(
     advice
 }
 
-pub(crate) fn repair_script(verdicts: &[Verdict]) -> Script {
+pub(crate) fn repair_script(findings: &[FileAccessFinding]) -> Script {
     let mut script = Script::new("repairing the owners and modes of files").include(REPAIR_FUNCTION);
-    for verdict in verdicts {
-        if let Some(Permissions { uid, gid, mode }) = verdict.repair {
-            script = script.line(format!("repair_access {} {uid}:{gid} {mode:o}", quote(&verdict.path)));
+    for finding in findings {
+        if let Some(Permissions { uid, gid, mode }) = finding.repair {
+            script = script.line(format!("repair_access {} {uid}:{gid} {mode:o}", quote(&finding.path)));
         }
     }
     script

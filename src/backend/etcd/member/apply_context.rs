@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::DecodedMember;
 use super::binary::ExpectedBinary;
-use super::certificate_ledger::CertificateLedger;
+use super::certificates_of_apply::CertificatesOfApply;
 use super::diagnosis::Diagnosis;
 use super::errors::{DesiredFilesError, MemberApplyError};
 use super::peers::address_changes::AddressChanges;
@@ -73,7 +73,7 @@ pub(crate) struct MemberApplyContext<'a> {
     pub decoded: &'a DecodedMember,
     pub plan: PlannedChange,
     pub ca_keys: &'a CaKeys,
-    pub certificate_ledger: &'a CertificateLedger,
+    pub certificates_of_apply: &'a CertificatesOfApply,
     /// Whether the member is already in Terraform's state, so that this is an update.
     pub exists_in_terraform_state: bool,
     pub prior_member: PriorMember,

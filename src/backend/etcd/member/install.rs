@@ -175,7 +175,7 @@ impl MemberApplyContext<'_> {
         let DecodedMember { member, layout, .. } = self.decoded;
         if let Some(target) = RevocationTarget::for_cluster(self.connections, &member.cluster, layout) {
             let revoked = RevocationTarget { servers: member.other_servers(), ..target }.read_revoked().await;
-            self.certificate_ledger.add_revoked(&revoked.unwrap_or_default());
+            self.certificates_of_apply.add_revoked(&revoked.unwrap_or_default());
         }
     }
 

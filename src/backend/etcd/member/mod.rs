@@ -3,7 +3,7 @@
 mod adoption;
 pub(crate) mod apply_context;
 pub(crate) mod binary;
-pub(crate) mod certificate_ledger;
+pub(crate) mod certificates_of_apply;
 pub(crate) mod data;
 pub(crate) mod derived_settings;
 mod desired;

@@ -7,7 +7,7 @@ use super::observation::ObservedMemberServer;
 use super::observation::access::ObservedAccess;
 use super::parts::MEMBER_PARTS;
 use super::{DecodedMember, file_kinds};
-use crate::core::membership::member::file_access::{AccessFault, ManagedFile, Verdict};
+use crate::core::membership::member::file_access::{AccessFault, FileAccessFinding, ManagedFile};
 use crate::etcd::layout::Layout;
 use crate::etcd::reconnect;
 use crate::host::file_system::access::{self, StoppedService};
@@ -58,7 +58,7 @@ pub(super) async fn ask_open_questions(
     Ok(())
 }
 
-pub(crate) fn judge_files(decoded: &DecodedMember, observed: &ObservedMemberServer) -> Vec<Verdict> {
+pub(crate) fn judge_files(decoded: &DecodedMember, observed: &ObservedMemberServer) -> Vec<FileAccessFinding> {
     let Some(ids) = &observed.access.ids else { return Vec::new() };
     ids.judge(&managed_files(&decoded.member, &decoded.layout), &observed.access.files)
 }

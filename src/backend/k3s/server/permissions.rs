@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::config_files::{CONFIG_FILE, K3sServerModel, TOKEN_FILE};
 use crate::backend::k3s::{cluster_config_dir, service_units};
-use crate::core::membership::member::file_access::{FileKind, FileRole, ManagedFile, ServiceIds, Verdict};
+use crate::core::membership::member::file_access::{FileAccessFinding, FileKind, FileRole, ManagedFile, ServiceIds};
 use crate::host::file_system::access;
 use crate::host::shell_quoting::quote;
 use crate::host::unit_file_builder::unit_path;
@@ -18,17 +18,17 @@ const TOKEN: FileKind = FileKind::new(FileRole::RootSecret, 0o600);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FileAccess {
-    pub verdicts: Vec<Verdict>,
+    pub findings: Vec<FileAccessFinding>,
     pub advice_by_foreign_directory: BTreeMap<String, String>,
 }
 
 impl FileAccess {
-    pub(crate) fn paths(&self, is_wanted: impl Fn(&Verdict) -> bool) -> Vec<&str> {
-        self.verdicts.iter().filter(|verdict| is_wanted(verdict)).map(|verdict| verdict.path.as_str()).collect()
+    pub(crate) fn paths(&self, is_wanted: impl Fn(&FileAccessFinding) -> bool) -> Vec<&str> {
+        self.findings.iter().filter(|finding| is_wanted(finding)).map(|finding| finding.path.as_str()).collect()
     }
 
     pub(crate) fn paths_to_repair(&self) -> Vec<&str> {
-        self.paths(|verdict| verdict.repair.is_some())
+        self.paths(|finding| finding.repair.is_some())
     }
 }
 
@@ -73,5 +73,5 @@ pub(super) async fn judge(host: &Host, server: &K3sServerModel, output: &ScriptO
         let answers = host.run_checked(&access::probe_script(&questions, &root, None)).await?;
         advice_by_foreign_directory = access::record_answers(&questions, &answers, &mut observed);
     }
-    Ok(FileAccess { verdicts: root.judge(&files, &observed), advice_by_foreign_directory })
+    Ok(FileAccess { findings: root.judge(&files, &observed), advice_by_foreign_directory })
 }

@@ -70,7 +70,7 @@ impl<'a> K3sServerApplyContext<'a> {
         if observed.file_access.paths_to_repair().is_empty() {
             return Ok(());
         }
-        host.run_checked(&access::repair_script(&observed.file_access.verdicts)).await?;
+        host.run_checked(&access::repair_script(&observed.file_access.findings)).await?;
         let skipped =
             install::observe_installation(host, self.server, "").await?.file_access.paths_to_repair().join(" ");
         if skipped.is_empty() {

@@ -15,7 +15,7 @@ use super::{
     issued_certificates, plan, revocation_list, snapshots,
 };
 use crate::backend::etcd::member::apply_context::{MemberApplyContext, PlannedChange};
-use crate::backend::etcd::member::certificate_ledger::CertificateLedger;
+use crate::backend::etcd::member::certificates_of_apply::CertificatesOfApply;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::outcome::MemberApplyOutcome;
 use crate::backend::etcd::member::{DecodedMember, member_key_in_process};
@@ -101,7 +101,7 @@ impl MemberResource {
 struct DecodedApplyRequest<'a> {
     request: MemberApplyRequest<'a>,
     decoded_member: DecodedMember,
-    certificate_ledger: CertificateLedger,
+    certificates_of_apply: CertificatesOfApply,
     deadline: Deadline,
 }
 
@@ -137,9 +137,16 @@ impl<'a> DecodedApplyRequest<'a> {
         if let Some(cas) = cluster.certificate_authorities.as_ref().filter(|_| is_new_to_cluster) {
             revoked = revoked.with(&connections.revoked_in_process().of_cluster(cas.client.trusted_certificates_pem()));
         }
-        let certificate_ledger =
-            CertificateLedger::new(issued_certificates::serials_that_may_stay(&request.prior_state, planned), revoked);
-        Ok(Self { request, decoded_member, certificate_ledger, deadline: Deadline::start(timeout, &session.progress) })
+        let certificates_of_apply = CertificatesOfApply::new(
+            issued_certificates::serials_that_may_stay(&request.prior_state, planned),
+            revoked,
+        );
+        Ok(Self {
+            request,
+            decoded_member,
+            certificates_of_apply,
+            deadline: Deadline::start(timeout, &session.progress),
+        })
     }
 
     fn member(&self) -> &MemberModel {
@@ -183,7 +190,7 @@ impl<'a> DecodedApplyRequest<'a> {
             decoded: decoded_member,
             plan: self.planned_change(),
             ca_keys,
-            certificate_ledger: &self.certificate_ledger,
+            certificates_of_apply: &self.certificates_of_apply,
             exists_in_terraform_state: !prior.is_null(),
             prior_member: data_without_token::prior_member_from_state(prior, &decoded_member.member),
             was_ever_in_quorum: self.was_ever_in_quorum(),
@@ -302,7 +309,7 @@ impl<'a> DecodedApplyRequest<'a> {
                 &self.request.prior_state,
                 self.request.planned_state.clone(),
                 outcome,
-                &self.certificate_ledger.issued(),
+                &self.certificates_of_apply.issued(),
             ),
             private: self.private_state_after_apply(outcome.responded_with_quorum).encode(),
             diagnostics,
@@ -321,7 +328,7 @@ impl<'a> DecodedApplyRequest<'a> {
     fn record_issued_certificates(&self, state: &mut Value) {
         let prior = &self.request.prior_state;
         if !prior.get(MEMBER.certificates_issued()).is_null() {
-            let issued = self.certificate_ledger.issued();
+            let issued = self.certificates_of_apply.issued();
             state.set(MEMBER.certificates_issued(), issued_certificates::updated_record(prior, &issued, &[].into()));
         }
     }

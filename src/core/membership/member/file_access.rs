@@ -132,7 +132,7 @@ pub struct OpenQuestions<'a> {
 }
 
 #[derive(Clone, Debug)]
-pub struct Verdict {
+pub struct FileAccessFinding {
     pub path: String,
     pub faults: Vec<AccessFault>,
     /// `None` if there is no fault, or no safe repair.
@@ -178,10 +178,10 @@ impl ServiceIds {
     }
 
     /// Judges those of `files` that exist. Each has to come after its directory, which is also the order of repairs.
-    pub fn judge(&self, files: &[ManagedFile], observed: &ObservedFiles) -> Vec<Verdict> {
+    pub fn judge(&self, files: &[ManagedFile], observed: &ObservedFiles) -> Vec<FileAccessFinding> {
         let mut foreign: BTreeSet<&str> = observed.foreign_directories.iter().map(String::as_str).collect();
         let mut taken_back = BTreeSet::new();
-        let mut verdicts = Vec::new();
+        let mut findings = Vec::new();
         for file in files {
             let Some(&current) = observed.by_path.get(&file.path) else { continue };
             let mut faults = self.faults(file.kind.role, current);
@@ -195,9 +195,9 @@ impl ServiceIds {
                 paths.insert(file.path.as_str());
             }
             let is_shared = faults.is_empty() && self.is_shared(file.kind.role, current);
-            verdicts.push(Verdict { path: file.path.clone(), faults, repair, is_shared });
+            findings.push(FileAccessFinding { path: file.path.clone(), faults, repair, is_shared });
         }
-        verdicts
+        findings
     }
 
     fn faults(&self, role: FileRole, file: ObservedFile) -> Vec<AccessFault> {

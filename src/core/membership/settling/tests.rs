@@ -1,7 +1,7 @@
 use super::*;
 use crate::membership::member_list::MemberListEntry;
 
-const UNSETTLED: Standing = Standing::Unsettled { entries: 10_001 };
+const UNSETTLED: SettlingState = SettlingState::Unsettled { entries: 10_001 };
 
 fn voters(ids: &[u64]) -> RaftRoles {
     ids.iter().map(|id| (*id, RaftRole::Voter)).collect()
@@ -19,52 +19,52 @@ fn with_snapshot(index: u64, ids: &[u64]) -> ObservedSnapshots {
 
 #[test]
 fn without_a_snapshot_only_the_initial_members_are_settled() {
-    let standing = |members: &CurrentMembers| ObservedSnapshots::default().standing(6, members);
-    assert_eq!(standing(&members(&[3, 1, 2])), Standing::Settled);
-    assert_eq!(standing(&members(&[1, 2, 4])), UNSETTLED);
-    assert_eq!(standing(&CurrentMembers { any_was_removed: true, ..members(&[1, 2, 3]) }), UNSETTLED);
+    let settling_state = |members: &CurrentMembers| ObservedSnapshots::default().settling_state(6, members);
+    assert_eq!(settling_state(&members(&[3, 1, 2])), SettlingState::Settled);
+    assert_eq!(settling_state(&members(&[1, 2, 4])), UNSETTLED);
+    assert_eq!(settling_state(&CurrentMembers { any_was_removed: true, ..members(&[1, 2, 3]) }), UNSETTLED);
 }
 
 #[test]
 fn a_snapshot_needs_the_listed_voters_and_learners() {
     let mut listed = CurrentMembers { any_was_removed: true, ..members(&[1, 2, 4]) };
-    assert_eq!(with_snapshot(9, &[1, 2, 4]).standing(6, &listed), Standing::Settled);
-    assert_eq!(with_snapshot(9, &[1, 2, 3]).standing(6, &listed), UNSETTLED);
+    assert_eq!(with_snapshot(9, &[1, 2, 4]).settling_state(6, &listed), SettlingState::Settled);
+    assert_eq!(with_snapshot(9, &[1, 2, 3]).settling_state(6, &listed), UNSETTLED);
     listed.roles.insert(4, RaftRole::Learner);
-    assert_eq!(with_snapshot(9, &[1, 2, 4]).standing(6, &listed), UNSETTLED);
+    assert_eq!(with_snapshot(9, &[1, 2, 4]).settling_state(6, &listed), UNSETTLED);
 }
 
 #[test]
 fn each_member_needs_its_own_count_up_to_the_limit() {
-    let standing = |configured_count, minor| {
-        ObservedSnapshots { configured_count, ..ObservedSnapshots::default() }.standing(minor, &members(&[1]))
+    let settling_state = |configured_count, minor| {
+        ObservedSnapshots { configured_count, ..ObservedSnapshots::default() }.settling_state(minor, &members(&[1]))
     };
-    assert_eq!(standing(None, 5), Standing::Unsettled { entries: 100_001 });
-    assert_eq!(standing(Some(0), 6), UNSETTLED);
-    assert_eq!(standing(Some(1), 6), Standing::Unsettled { entries: 2 });
-    assert_eq!(standing(Some(100_001), 6), Standing::CountTooHigh(100_001));
+    assert_eq!(settling_state(None, 5), SettlingState::Unsettled { entries: 100_001 });
+    assert_eq!(settling_state(Some(0), 6), UNSETTLED);
+    assert_eq!(settling_state(Some(1), 6), SettlingState::Unsettled { entries: 2 });
+    assert_eq!(settling_state(Some(100_001), 6), SettlingState::CountTooHigh(100_001));
 }
 
 #[test]
-fn a_verdict_lasts_until_the_member_is_healed() {
+fn a_finding_lasts_until_the_member_is_healed() {
     let snapshot = RaftSnapshot { index: 50, roles: voters(&[1]) };
-    let verdict = WrongVoters::find(&snapshot, &voters(&[1, 2, 3]));
-    let standing = |index, in_snapshot: &[u64], listed: &[u64]| {
-        ObservedSnapshots { earlier_verdict: verdict.clone(), ..with_snapshot(index, in_snapshot) }
-            .standing(6, &members(listed))
+    let finding = WrongVoters::find(&snapshot, &voters(&[1, 2, 3]));
+    let settling_state = |index, in_snapshot: &[u64], listed: &[u64]| {
+        ObservedSnapshots { earlier_finding: finding.clone(), ..with_snapshot(index, in_snapshot) }
+            .settling_state(6, &members(listed))
     };
-    assert_eq!(standing(50, &[1], &[1, 2, 3]), Standing::Wrong);
-    assert_eq!(standing(90, &[1, 4], &[1, 2, 4]), Standing::Wrong, "it follows later changes");
-    assert_eq!(standing(20, &[1], &[1, 2, 3]), UNSETTLED, "its bad snapshots were moved aside");
-    assert_eq!(standing(90, &[1, 2, 3], &[1, 2, 3]), Standing::Settled);
-    assert_eq!(standing(90, &[1, 2, 3], &[1, 2]), UNSETTLED, "a healed member lags behind a removal");
-    assert_eq!(standing(90, &[1], &[1, 5]), UNSETTLED, "the cluster has shrunk to it, and grows again");
-    let upgraded = ObservedSnapshots { earlier_verdict: verdict.clone(), ..with_snapshot(50, &[1]) };
-    assert_eq!(upgraded.standing(7, &members(&[1, 2, 3])), UNSETTLED);
+    assert_eq!(settling_state(50, &[1], &[1, 2, 3]), SettlingState::Wrong);
+    assert_eq!(settling_state(90, &[1, 4], &[1, 2, 4]), SettlingState::Wrong, "it follows later changes");
+    assert_eq!(settling_state(20, &[1], &[1, 2, 3]), UNSETTLED, "its bad snapshots were moved aside");
+    assert_eq!(settling_state(90, &[1, 2, 3], &[1, 2, 3]), SettlingState::Settled);
+    assert_eq!(settling_state(90, &[1, 2, 3], &[1, 2]), UNSETTLED, "a healed member lags behind a removal");
+    assert_eq!(settling_state(90, &[1], &[1, 5]), UNSETTLED, "the cluster has shrunk to it, and grows again");
+    let upgraded = ObservedSnapshots { earlier_finding: finding.clone(), ..with_snapshot(50, &[1]) };
+    assert_eq!(upgraded.settling_state(7, &members(&[1, 2, 3])), UNSETTLED);
 }
 
 #[test]
-fn a_stored_verdict_is_read() {
+fn a_stored_finding_is_read() {
     let stored: WrongVoters = serde_json::from_str(r#"{"index":50,"errors":{"2":null,"9":"voter"}}"#).unwrap();
     let snapshot = RaftSnapshot { index: 50, roles: voters(&[1, 9]) };
     assert_eq!(WrongVoters::find(&snapshot, &voters(&[1, 2])), Some(stored));

@@ -34,7 +34,7 @@ pub trait RaftLog: Send + Sync {
     fn append_empty_entries(&self, voters: &[String], count: u64) -> impl Future<Output = ()> + Send;
     /// Appends one such entry through any voter that has a leader, and is not on `server`.
     fn append_empty_entry_beside(&self, server: &str) -> impl Future<Output = ()> + Send;
-    /// Tells the user. A verdict is also stored on its server.
+    /// Tells the user. A finding is also stored on its server.
     fn record(&self, finding: SettlingFinding) -> impl Future<Output = ()> + Send;
 }
 

@@ -74,7 +74,7 @@ impl<'a, B: Backend> MemberReconciler<'a, B> {
         let settler = self.settler();
         // Only the entries need the turn, for which a settled member should not wait.
         if self.cluster_change_turn.is_none()
-            && (settler.survey_standings().await.is_none_or(|standings| standings.entries_needed().is_none())
+            && (settler.survey_settling_states().await.is_none_or(|standings| standings.entries_needed().is_none())
                 || self.wait_for_turn_to_change_cluster().await.is_err())
         {
             return;

@@ -115,7 +115,7 @@ pub(super) struct Machine {
     pub peers_in_regular_config: PeerPorts,
     pub is_service_enabled: bool,
     pub restart_pending: bool,
-    pub wrong_voters_verdict: Option<WrongVoters>,
+    pub wrong_voters_finding: Option<WrongVoters>,
     /// The provider process that restarted the member, if the member did not come back from that restart.
     pub process_whose_restart_failed: Option<u32>,
     /// Whether a delete left the member running without an owning Terraform object, because the cluster may continue to
@@ -195,7 +195,7 @@ impl Machine {
             peers_in_regular_config: PeerPorts::new(),
             is_service_enabled: false,
             restart_pending: false,
-            wrong_voters_verdict: None,
+            wrong_voters_finding: None,
             process_whose_restart_failed: None,
             left_running_by_delete: false,
             was_stopped_by_delete_with_data: false,
@@ -350,7 +350,7 @@ impl Machine {
         self.member_list_in_join_permit = None;
         self.is_service_enabled = false;
         self.restart_pending = false;
-        self.wrong_voters_verdict = None;
+        self.wrong_voters_finding = None;
         self.was_stopped_by_delete_with_data = false;
     }
 

@@ -25,7 +25,7 @@ use crate::membership::member::{
     ReportedRole, StartMode,
 };
 use crate::membership::member_list::MemberList;
-use crate::membership::settling::Standing;
+use crate::membership::settling::SettlingState;
 use crate::membership::terraform::object_id::TerraformObjectId;
 use crate::reconcile::backend_traits::{ClusterServerScripts, EtcdAdmin, RaftLog, RemoveMember};
 use crate::reconcile::call_limits::DeadlineAndCancellation;
@@ -94,8 +94,8 @@ impl MemberPlan {
             },
             last_member_survey: Mutex::new(None),
         };
-        let standing = simulation.lock().refreshed_standing(self.server);
-        let was_found_unsettled = matches!(standing, Some(Standing::Unsettled { .. }));
+        let settling_state = simulation.lock().refreshed_settling_state(self.server);
+        let was_found_unsettled = matches!(settling_state, Some(SettlingState::Unsettled { .. }));
         let desired = DesiredMemberOnServer {
             server: server_name(self.server),
             member: DesiredMember {

@@ -12,7 +12,7 @@ use super::scenario::{ApplyOutcome, Fault, Scenario, ScenarioRunner, ScenarioSte
 use super::shared_simulation::SharedSimulation;
 use crate::membership::bootstrap::initial_etcd_ids::{MemberId, initial_cluster_id};
 use crate::membership::settling::{
-    AFFECTED_MINOR, CurrentMembers, ObservedSnapshots, RaftRole, RaftRoles, RaftSnapshot, Standing,
+    AFFECTED_MINOR, CurrentMembers, ObservedSnapshots, RaftRole, RaftRoles, RaftSnapshot, SettlingState,
 };
 use crate::reconcile::backend_traits::{LogPosition, RaftLog, SettlingFinding};
 
@@ -97,12 +97,12 @@ impl Simulation {
         Some(ObservedSnapshots {
             newest: (data.raft.snapshot_index > 0).then(snapshot),
             configured_count: Some(SNAPSHOT_COUNT as u64),
-            earlier_verdict: machine.wrong_voters_verdict.clone(),
+            earlier_finding: machine.wrong_voters_finding.clone(),
         })
     }
 
     /// What a refresh finds of the member on `server`, if that runs 3.6 and has a leader.
-    pub(super) fn refreshed_standing(&self, server: ServerId) -> Option<Standing> {
+    pub(super) fn refreshed_settling_state(&self, server: ServerId) -> Option<SettlingState> {
         let machine = &self.machines[server];
         let data = machine.data_if_running().filter(|_| self.has_late_initial_member && machine.knows_leader)?;
         machine.running_settings().filter(|settings| settings.minor_version == AFFECTED_MINOR)?;
@@ -111,7 +111,7 @@ impl Simulation {
             cluster_id: self.cluster_id(data.cluster_index),
             any_was_removed: false,
         };
-        Some(self.observe_snapshots(server)?.standing(AFFECTED_MINOR, &members))
+        Some(self.observe_snapshots(server)?.settling_state(AFFECTED_MINOR, &members))
     }
 
     fn append_through(&mut self, server: ServerId, count: u64) -> bool {
@@ -180,16 +180,16 @@ impl RaftLog for SimulatedRaftLog<'_> {
     }
 
     async fn record(&self, finding: SettlingFinding) {
-        let SettlingFinding::Wrong(verdicts) = finding else { return };
+        let SettlingFinding::Wrong(findings) = finding else { return };
         let mut simulation = self.simulation.lock();
-        for (server, verdict) in
-            verdicts.into_iter().filter_map(|(name, verdict)| Some((parse_server_name(&name)?, verdict)))
+        for (server, finding) in
+            findings.into_iter().filter_map(|(name, finding)| Some((parse_server_name(&name)?, finding)))
         {
             if simulation.machines[server].data.is_some_and(|data| !data.raft.is_wrong) {
                 simulation.record_violation(format!("s{server} is right, and is found wrong"));
             }
             simulation.count_event("found wrong");
-            simulation.machines[server].wrong_voters_verdict = Some(verdict);
+            simulation.machines[server].wrong_voters_finding = Some(finding);
         }
     }
 }

@@ -70,8 +70,8 @@ impl MemberApplyContext<'_> {
         binary::check_binary_is_safe_to_run(member, version, observed)?;
         let rendered_etcd_config = configuration::render_configs(self.decoded)?.for_normal_start;
         let certificates =
-            certificates::issue_certificates(self.decoded, self.ca_keys, self.certificate_ledger, observed, hosts)?;
-        let revoked = self.certificate_ledger.revoked();
+            certificates::issue_certificates(self.decoded, self.ca_keys, self.certificates_of_apply, observed, hosts)?;
+        let revoked = self.certificates_of_apply.revoked();
         let mut files = Vec::new();
         let mut parts_needing_steps = Vec::new();
         let mut restart_reasons =

@@ -6,7 +6,7 @@ use super::RemovalCommand;
 use super::{MemberPart, PartContext, PartDifferences};
 use crate::ambient::clock;
 use crate::backend::etcd::member::DecodedMember;
-use crate::backend::etcd::member::certificate_ledger::CertificateLedger;
+use crate::backend::etcd::member::certificates_of_apply::CertificatesOfApply;
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::desired_file::CertificateFiles;
 use crate::backend::etcd::member::desired_file::DesiredFile;
@@ -106,7 +106,7 @@ impl MemberPart for CertificatesPart {
 pub(crate) fn issue_certificates(
     decoded: &DecodedMember,
     keys: &CaKeys,
-    ledger: &CertificateLedger,
+    of_apply: &CertificatesOfApply,
     observed: &ObservedMemberServer,
     hosts: &[String],
 ) -> Result<CertificateFiles, DesiredFilesError> {
@@ -127,7 +127,7 @@ pub(crate) fn issue_certificates(
         certificates.files.push(pki_file(layout, &format!("{file}.crt"), file_kinds::CA_CERTIFICATE, certificate));
     }
     for leaf in desired_leaf_certificates(member, topology, version, hosts)? {
-        leaf.keep_or_issue(decoded, leaf.issuing_ca(cas), keys, ledger, observed, &mut certificates)?;
+        leaf.keep_or_issue(decoded, leaf.issuing_ca(cas), keys, of_apply, observed, &mut certificates)?;
     }
     Ok(certificates)
 }
@@ -259,7 +259,7 @@ impl DesiredLeafCertificate {
         decoded: &DecodedMember,
         ca: &CaModel,
         keys: &CaKeys,
-        ledger: &CertificateLedger,
+        of_apply: &CertificatesOfApply,
         observed: &ObservedMemberServer,
         certificates: &mut CertificateFiles,
     ) -> Result<(), DesiredFilesError> {
@@ -283,11 +283,12 @@ impl DesiredLeafCertificate {
         let request = self.request_for(ca, now);
         let lacks_names = || {
             let has_name = |name| installed.as_ref().is_some_and(|installed| installed.dns_names.contains(name));
-            ledger.plan_may_reissue() && !request.dns_names.iter().all(has_name) && signer().is_ok()
+            of_apply.plan_may_reissue() && !request.dns_names.iter().all(has_name) && signer().is_ok()
         };
         let serial = installed.as_ref().map(|installed| &installed.serial);
-        let is_unrecorded = || serial.is_some_and(|serial| !ledger.knows(serial)) && signer().is_ok();
-        let revoked = member.cluster.revocation_settings().list(&ledger.revoked().with(&observed.revocations.serials));
+        let is_unrecorded = || serial.is_some_and(|serial| !of_apply.knows(serial)) && signer().is_ok();
+        let revoked =
+            member.cluster.revocation_settings().list(&of_apply.revoked().with(&observed.revocations.serials));
         // Without the old key, a rotation's first step leaves the renewal to its second.
         let is_rotating = ca.trusted_certificates_pem() != ca.certificate;
         let window =
@@ -303,7 +304,7 @@ impl DesiredLeafCertificate {
         }
 
         let issue = || Ok::<_, DesiredFilesError>(signer()?.issue(&request, now)?);
-        let issued = ledger.issue_once(stem, &request, issue)?;
+        let issued = of_apply.issue_once(stem, &request, issue)?;
         let has_expired = installed.is_some_and(|installed| installed.not_after <= now);
         certificates.expiry_by_certificate_kind.insert(self.expiry_attribute_key, parse(&issued.cert_pem)?.not_after);
         certificates.leaf_pems_by_file_name.insert(stem.to_owned(), issued.cert_pem.clone());

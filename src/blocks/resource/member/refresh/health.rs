@@ -19,7 +19,7 @@ use crate::core::membership::data::damage::{DataDamage, detect_copied_data};
 use crate::core::membership::member::file_access::AccessFault;
 use crate::core::membership::member::{DataDirState, MemberServiceState};
 use crate::core::membership::member_list::MemberList;
-use crate::core::membership::settling::{AFFECTED_MINOR, CurrentMembers, RaftRole, Standing};
+use crate::core::membership::settling::{AFFECTED_MINOR, CurrentMembers, RaftRole, SettlingState};
 use crate::etcd::api::{Member, Status};
 use crate::etcd::certificates;
 use crate::etcd::version::Version;
@@ -180,7 +180,7 @@ impl HealthRefresh<'_> {
 
         let checks = self.checks.cluster_health_checks();
         let mut warnings = Diagnostics::new();
-        warnings.extend(self.record_standing(state, &status, &members).await);
+        warnings.extend(self.record_settling_state(state, &status, &members).await);
         warnings.extend(checks.split_brain_warning(&response.api, &members).await);
         warnings.extend(checks.stalled_writes_warning(response.write_probe, &status, &members).await);
         warnings.extend(checks.members_not_in_config_warning(&members));
@@ -195,7 +195,12 @@ impl HealthRefresh<'_> {
     }
 
     /// Plans an update for a member of etcd 3.6 that is unsettled. Returns a warning if no update can settle it.
-    async fn record_standing(&self, state: &mut Value, status: &Status, members: &[Member]) -> Option<Diagnostic> {
+    async fn record_settling_state(
+        &self,
+        state: &mut Value,
+        status: &Status,
+        members: &[Member],
+    ) -> Option<Diagnostic> {
         let minor = Version::parse(&status.version).ok()?.major_minor().1;
         if minor != AFFECTED_MINOR || !status.has_leader() || members.is_empty() {
             return None;
@@ -208,14 +213,14 @@ impl HealthRefresh<'_> {
             any_was_removed: session.cluster_observations.was_any_member_removed(),
         };
         let etcd_client = self.checks.etcd_client;
-        match self.observed.data.raft_snapshots.as_ref()?.standing(minor, &current) {
-            Standing::Settled => None,
-            Standing::Unsettled { .. } => {
+        match self.observed.data.raft_snapshots.as_ref()?.settling_state(minor, &current) {
+            SettlingState::Settled => None,
+            SettlingState::Unsettled { .. } => {
                 drift::record_unsettled(state);
                 None
             }
-            Standing::CountTooHigh(count) => count_too_high(etcd_client, &member.server, count),
-            Standing::Wrong => Box::pin(wrong_members::warning(etcd_client, [member.server.clone()].into())).await,
+            SettlingState::CountTooHigh(count) => count_too_high(etcd_client, &member.server, count),
+            SettlingState::Wrong => Box::pin(wrong_members::warning(etcd_client, [member.server.clone()].into())).await,
         }
     }
 }

@@ -20,7 +20,7 @@ fn observed(uid: u32, directory_mode: u32, key_mode: u32) -> ObservedFiles {
 }
 
 fn repairs(ids: &ServiceIds, observed: &ObservedFiles) -> Vec<Permissions> {
-    ids.judge(&files(), observed).iter().filter_map(|verdict| verdict.repair).collect()
+    ids.judge(&files(), observed).iter().filter_map(|finding| finding.repair).collect()
 }
 
 #[test]

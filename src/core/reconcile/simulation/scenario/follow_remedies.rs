@@ -13,7 +13,7 @@ use crate::membership::member::MemberRefusal;
 use crate::membership::member_state::{MemberState, StartFailure};
 use crate::membership::recovery::RecoveryRefusal;
 use crate::membership::remedy::Remedy;
-use crate::membership::settling::Standing;
+use crate::membership::settling::SettlingState;
 use crate::reconcile::quorum_loss_recovery::RecoveryError;
 use crate::reconcile::simulation::call_outcome::CallError;
 use crate::reconcile::simulation::etcd::InvariantViolation;
@@ -164,7 +164,7 @@ impl ScenarioRunner {
             UserAction::RepairRefusedMembersData => self.repair_member_data(server?).await?,
             UserAction::ReplaceWrongMembers(names) => {
                 for server in parse_server_names(&names) {
-                    if self.simulation().refreshed_standing(server) == Some(Standing::Wrong) {
+                    if self.simulation().refreshed_settling_state(server) == Some(SettlingState::Wrong) {
                         self.simulation().machines[server].set_process_state(ProcessState::Stopped);
                         self.let_cluster_settle()?;
                         self.replace_member(server, "wrong member replaced").await?;

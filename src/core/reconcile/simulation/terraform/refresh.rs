@@ -1,7 +1,7 @@
 //! The simulated refresh.
 
 use super::state::{MemberResourceState, TerraformState};
-use crate::membership::settling::Standing;
+use crate::membership::settling::SettlingState;
 use crate::membership::terraform::object_id::is_superseded_by_newer_object;
 use crate::reconcile::simulation::cluster::bootstrap_phase_after_refresh;
 use crate::reconcile::simulation::cluster_history::{initial_member_id, peer_port_bit};
@@ -70,7 +70,7 @@ impl MemberResourceState {
         self.refresh_from_files(simulation, machine);
         self.refresh_from_status(simulation, machine);
         self.detect_copied_data(simulation, server);
-        self.has_drift |= matches!(simulation.refreshed_standing(server), Some(Standing::Unsettled { .. }));
+        self.has_drift |= matches!(simulation.refreshed_settling_state(server), Some(SettlingState::Unsettled { .. }));
         if let Some(minor) = machine.last_run_minor_version() {
             self.running_minor_version = minor;
         }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use crate::etcd::certificates::{ExpiringSerials, LeafCertificate, LeafRequest, Serial};
 
 #[derive(Default)]
-pub(crate) struct CertificateLedger {
+pub(crate) struct CertificatesOfApply {
     /// The server's certificates that may stay. `None` if any may.
     recorded: Option<BTreeSet<Serial>>,
     /// The planned `revoked_certificates`, and for a joiner those of its peers.
@@ -16,7 +16,7 @@ pub(crate) struct CertificateLedger {
     issued: Mutex<Vec<(&'static str, LeafRequest, LeafCertificate)>>,
 }
 
-impl CertificateLedger {
+impl CertificatesOfApply {
     pub(crate) fn new(recorded: Option<BTreeSet<Serial>>, revoked: ExpiringSerials) -> Self {
         Self { recorded, revoked: Mutex::new(revoked), issued: Mutex::default() }
     }

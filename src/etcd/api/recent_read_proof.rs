@@ -14,9 +14,9 @@ const PROOF_LIFETIME: Duration = Duration::from_secs(5);
 /// When the last successful linearizable read on a connection began, and the number of pauses until then. The clock
 /// stops while a laptop sleeps.
 #[derive(Clone, Default)]
-pub(super) struct Currency(Arc<Mutex<Option<(Instant, u64)>>>);
+pub(super) struct RecentReadProof(Arc<Mutex<Option<(Instant, u64)>>>);
 
-impl Currency {
+impl RecentReadProof {
     pub(super) async fn prove_by<T, E>(&self, linearizable_read: impl Future<Output = Result<T, E>>) -> Result<T, E> {
         let began = (Instant::now(), pauses::count());
         let answer = linearizable_read.await?;
@@ -38,14 +38,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_proof_lasts_five_seconds_from_the_start_of_its_read() {
-        let currency = Currency::default();
-        assert!(currency.prove_by(async { Err::<(), ()>(()) }).await.is_err() && !currency.is_proved());
+        let recent_read_proof = RecentReadProof::default();
+        assert!(
+            recent_read_proof.prove_by(async { Err::<(), ()>(()) }).await.is_err() && !recent_read_proof.is_proved()
+        );
         let slow_read = async {
             sleep(Duration::from_secs(4)).await;
             Ok::<(), ()>(())
         };
-        assert!(currency.prove_by(slow_read).await.is_ok() && currency.is_proved());
+        assert!(recent_read_proof.prove_by(slow_read).await.is_ok() && recent_read_proof.is_proved());
         sleep(Duration::from_secs(1)).await;
-        assert!(!currency.is_proved());
+        assert!(!recent_read_proof.is_proved());
     }
 }
