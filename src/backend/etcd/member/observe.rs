@@ -1,6 +1,5 @@
 //! Observes a member's files and service on its server.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::derived_settings::MemberModel;
@@ -8,18 +7,15 @@ use super::observation::service::ServiceProcess;
 use super::observation::{ObservedMemberServer, parse_observation};
 use super::parts::MEMBER_PARTS;
 use super::permissions;
-use crate::config::model::server::ServerModel;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::etcd::layout::{Layout, fallback_binaries_dir, other_default_data_dir};
 use crate::etcd::restore::RESTORED_CLUSTER_TOKEN_FUNCTIONS;
 use crate::etcd::scheduled_snapshots::copy_marks::REPORT_COPY_MARKS_FUNCTION;
 use crate::etcd::version::Version;
 use crate::etcd::wal::{self, HAS_WAL_FUNCTION, REPORT_FIRST_WAL_BYTES_FUNCTION};
-use crate::etcd::{binary_version, etcdctl_wrapper, raft_snapshot, yaml};
+use crate::etcd::{binary_version, etcdctl_wrapper, raft_snapshot};
 use crate::fleet::members::certificates;
 use crate::fleet::members::revocation::files::REVOCATION_FUNCTIONS;
-use crate::fleet::servers::connections::Connections;
-use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::servers::ports_in_use;
 use crate::fleet::shell_fragments::{
     AWAIT_FIRST_START_FUNCTIONS, CLUSTER_TOKEN_FILE_FUNCTIONS, REPORT_BOOTSTRAP_PERMIT_FUNCTION,

@@ -3,16 +3,11 @@
 
 pub(crate) mod warnings;
 
-use std::collections::BTreeMap;
-
-use super::REFRESH_TIMEOUT;
-use crate::backend::etcd::member::observe::read_configuration_files;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::config::harmful_values::{BlockedStep, MISTAKES, Mistake, harm_of_option};
-use crate::etcd::yaml::Options;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
-use crate::plugin::value::{Value, from_value};
+use crate::plugin::value::Value;
 
 /// All members usually have the same `config`, so only the first one of a run warns.
 pub(super) fn check_option_values(

@@ -17,7 +17,7 @@ use crate::config::schema::member::{BINARY, MEMBER};
 use crate::config::schema::server::SERVER;
 use crate::core::topology::{ClusterName, ServerName, Topology};
 use crate::etcd::config::{needs_restart, options_as_json};
-use crate::etcd::layout::{Layout, data_dir_in_package_dir};
+use crate::etcd::layout::Layout;
 use crate::etcd::release::{Arch, built_in_checksum};
 use crate::etcd::version::Version;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
