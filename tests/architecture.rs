@@ -347,8 +347,12 @@ fn warnings_are_rendered_in_their_own_files() {
         ways.iter().any(|way| code.contains(way))
     });
     assert!(files.contains(&src.join("config/warnings.rs")), "the test sees no warning");
-    files.retain(|file| !file.ends_with("warnings.rs") && !file.starts_with(src.join("plugin")));
-    assert!(files.is_empty(), "add a variant in `warnings.rs`: {files:#?}");
+    files.retain(|file| {
+        !file.ends_with("warnings.rs")
+            && !file.with_file_name("").ends_with("warnings")
+            && !file.starts_with(src.join("plugin"))
+    });
+    assert!(files.is_empty(), "add a function in `warnings.rs`: {files:#?}");
 }
 
 /// An error that says "This step changed nothing" or the like is a refusal, so its function gives it a code.

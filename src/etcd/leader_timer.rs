@@ -1,7 +1,7 @@
 //! The timer that places the leader between applies: where all members reach it (a rescue), and otherwise in
 //! `leader_networks` (a return). etcd has no setting for either.
 //!
-//! `leader_timer.sh` describes the protocol. It uses keys, so the servers need no client port of each other. The kernel
+//! `leader_timer.sh` describes the protocol, and `leader_timer/leader.sh` continues it. It uses keys, so the servers need no client port of each other. The kernel
 //! reports whether a peer is alive, since `etcd_network_active_peers` goes on counting a dead one.
 
 use std::collections::BTreeSet;
@@ -46,7 +46,7 @@ pub fn script_and_unit_contents(
         quote(&Vec::from_iter(preferred_servers.iter().map(String::as_str)).join(" ")),
         etcdctl_wrapper::wrapper_path(layout),
         hosts_file::PATH,
-        include_str!("leader_timer.sh")
+        concat!(include_str!("leader_timer.sh"), include_str!("leader_timer/leader.sh"))
     );
     let description = format!("Places the leader of the etcd cluster {cluster}");
     // With a run that never ends, a oneshot service would keep the boot from finishing.

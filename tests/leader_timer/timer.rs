@@ -4,8 +4,11 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-pub(crate) const CURRENT: &str =
-    concat!(include_str!("../../src/etcd/hear.sh"), include_str!("../../src/etcd/leader_timer.sh"));
+pub(crate) const CURRENT: &str = concat!(
+    include_str!("../../src/etcd/hear.sh"),
+    include_str!("../../src/etcd/leader_timer.sh"),
+    include_str!("../../src/etcd/leader_timer/leader.sh")
+);
 /// The script that servers keep running until an apply reaches them.
 pub(crate) const RELEASED: &str = include_str!("released.txt");
 
