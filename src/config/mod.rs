@@ -4,6 +4,7 @@
 //! reads and checks them. `refusals` and `warnings` have the codes that belong to no single block.
 
 pub(crate) mod accepted_warnings;
+pub mod cluster_token;
 pub(crate) mod declare;
 pub mod distribution_wording;
 pub mod field;

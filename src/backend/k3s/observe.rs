@@ -111,7 +111,7 @@ pub fn parse_observation(output: &ScriptOutput, cluster: &K3sClusterModel) -> K3
             cluster_id: output.value("id").map(str::to_owned),
             cluster_name: server_text_sanitizing::sanitize_name(output.value("name").unwrap_or_default()),
             has_bootstrap_permit: output.value("permit").is_some(),
-            has_bootstrapped_marker: output.value("founded").is_some_and(|id| id == cluster.id())
+            has_bootstrapped_marker: output.value("founded").is_some_and(|id| id == cluster.id().as_str())
                 || output.value("founded-damaged").is_some(),
             unmounted_mount_point: missing_mount::reported_missing_mount_point(output)
                 .filter(|_| cluster.datastore.is_none()),

@@ -6,6 +6,7 @@ use std::fmt;
 
 use super::{ABSENT_REVISION, AccessError, TargetCluster, is_owned_by_newer_terraform_object};
 use crate::blocks::ownership::terraform_objects::{self, ObjectPlan, ProvisionalOwnerGuard};
+use crate::config::cluster_token::ClusterToken;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::random::random_object_id;
 use crate::core::membership::terraform::object_id::{TerraformObjectId, is_superseded_by_newer_object};
@@ -18,7 +19,6 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 use super::QUERY_TIMEOUT;
-use crate::config::field::Field;
 use crate::config::schema::access::{AUTH, USER, entity_name};
 use crate::core::access::{AccessRefusal, Owner, RESERVED_PREFIX};
 
@@ -54,15 +54,14 @@ impl fmt::Display for KeyOrAuthEntity {
 impl KeyOrAuthEntity {
     /// Returns the entity of this kind that a plan or state describes.
     pub fn from_block(kind: &str, block: &Value) -> Self {
-        let text = |field: Field<String>| block.known(field).unwrap_or_default().to_owned();
         let name = entity_name(block).as_str().unwrap_or_default().to_owned();
         let owner_record_etcd_key = record_directory(kind, block) + &name;
         let password_suffix = if block.get(USER.password_wo_version()).is_null() { "" } else { " with a password" };
         Self {
             identity_across_replacement: format!("{owner_record_etcd_key}{password_suffix}"),
-            cluster_token: block.known(AUTH.cluster().token()).map(str::to_owned),
+            cluster_token: block.known(AUTH.cluster().token()).map(ClusterToken::to_owned),
             restored_snapshot_revision: block.known(AUTH.cluster().restored().revision()),
-            key_in_process: format!("{kind} {}/{name}", text(AUTH.cluster().token())),
+            key_in_process: format!("{kind} {}/{name}", block.known(AUTH.cluster().token()).unwrap_or_default()),
             owner_record_etcd_key,
             kind: kind.to_owned(),
             name,
@@ -104,7 +103,7 @@ impl KeyOrAuthEntity {
             .and_then(|newest_objects| newest_objects.has_newer_owner(&self.key_in_process, own_id));
         // Both calls record the plan.
         let moved_in_process = connections
-            .cluster_session(token)
+            .cluster_session(ClusterToken::new(token))
             .shared_plan_info
             .record_rbac_plan_and_detect_recreate(&self.key_in_process, is_delete);
         let moved_across_processes = run_notes::append_note_and_find_opposite_plan(

@@ -155,7 +155,7 @@ fn detect_duplicate_block(
     if entity_name(planned).is_unknown() || !terraform_command::has_one_plan_per_process() {
         return None;
     }
-    let session = connections.cluster_session(&cluster_token_or_name_and_addresses(planned)?);
+    let session = connections.session_without_token(&cluster_token_or_name_and_addresses(planned)?);
     // The second plan of a tainted or vanished object has no identity, and looks like that of a second block.
     if terraform_command::has_minimal_refresh_option() {
         let is_first = session.once_per_run.mark_reported_if_first_in_run(&format!("a block declares {entity}"));

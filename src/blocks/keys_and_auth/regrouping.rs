@@ -98,7 +98,7 @@ fn record_keys(connections: &Connections, cluster: &str, planned: &PlannedKeys) 
     if planned.keys.is_empty() {
         return None;
     }
-    let in_process = connections.cluster_session(cluster).shared_plan_info.record_planned_keys(planned);
+    let in_process = connections.session_without_token(cluster).shared_plan_info.record_planned_keys(planned);
     let with_alias = run_notes::note_planned_keys(cluster, planned);
     Regrouping::gravest(in_process.into_iter().chain(with_alias))
 }

@@ -1,6 +1,7 @@
 //! Whether a cluster was bootstrapped, for the blocks of both etcd and k3s. A cluster's state may be older than its
 //! bootstrap, since its create ends before its members start.
 
+use crate::config::cluster_token::ClusterTokenBuf;
 use crate::config::distribution_wording::Distribution;
 use crate::config::field::Field;
 use crate::config::model::bootstrap_phase::{
@@ -45,7 +46,11 @@ pub fn set_applied_bootstrap_phase<S>(state: &mut Value, outcome: &ReconcileClus
 }
 
 /// Whether this run's refresh found no data of the cluster on any server. A new cluster may then take its place.
-pub fn refresh_found_all_data_lost(connections: &Connections, cluster: &Value, id_field: Field<String>) -> bool {
+pub fn refresh_found_all_data_lost(
+    connections: &Connections,
+    cluster: &Value,
+    id_field: Field<ClusterTokenBuf>,
+) -> bool {
     let session = cluster.known(id_field).map(|token| connections.cluster_session(token));
     session.is_some_and(|session| session.cluster_observations.bootstrapped_cluster_lost_all_data())
 }
@@ -55,7 +60,7 @@ pub fn refresh_found_all_data_lost(connections: &Connections, cluster: &Value, i
 pub fn bootstrapped_per_state_or_refresh(
     connections: &Connections,
     prior: &Value,
-    id_field: Field<String>,
+    id_field: Field<ClusterTokenBuf>,
 ) -> Option<bool> {
     bootstrapped_per_state(prior)
         .or_else(|| connections.cluster_session(prior.known(id_field)?).cluster_observations.is_bootstrapped())

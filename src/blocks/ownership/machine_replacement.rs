@@ -160,7 +160,7 @@ mod tests {
             let servers = Value::object(["a1", "b1", "c1"].map(|name| (name, server.clone())));
             Value::object([("servers", servers), ("deletion_protection", protection.clone())])
         };
-        let session = Connections::default().cluster_session("token");
+        let session = Connections::default().session_without_token("token");
         if let Some(unreachable) = refresh {
             let unreachable = unreachable.iter().map(ToString::to_string).collect();
             session
@@ -199,7 +199,7 @@ mod tests {
             let servers = [("a1", server(id)), ("b1", server("old".into())), ("c1", server("old".into()))];
             Value::object([("servers", Value::object(servers))])
         };
-        let session = Connections::default().cluster_session("token");
+        let session = Connections::default().session_without_token("token");
         let unavailable = UnavailableServers { unreachable: names(unreachable), ..Default::default() };
         session.cluster_observations.record_unavailable_servers(unavailable);
         let (prior, planned) = (cluster("old".into()), cluster(id));

@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use super::terraform_objects::ProvisionalOwnerGuard;
+use crate::config::cluster_token::ClusterToken;
 use crate::config::model::cluster::unwritten_server_warning_dedup_key;
 use crate::config::model::private_state::PrivateState;
 use crate::fleet::members::ownership_claim::OwnershipClaim;
@@ -63,7 +64,7 @@ impl<'a> MemberApplyRequest<'a> {
 
     /// Returns the warning for a change that is postponed until its server is reachable, unless the cluster's update
     /// has already given one.
-    pub fn postponed_change_warning(&self, token: &str, server: &str, warning: Diagnostic) -> Diagnostics {
+    pub fn postponed_change_warning(&self, token: &ClusterToken, server: &str, warning: Diagnostic) -> Diagnostics {
         let is_first = self
             .connections
             .cluster_session(token)

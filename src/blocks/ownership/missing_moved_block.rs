@@ -1,6 +1,7 @@
 //! Plans that give a member another Terraform address without a `moved` block. The decision is in
 //! [`crate::core::membership::terraform::missing_moved_block`].
 
+use crate::config::cluster_token::ClusterToken;
 use crate::config::field::Field;
 use crate::config::model::server::has_another_instance_id;
 use crate::config::refusals;
@@ -55,12 +56,12 @@ fn machine_plan_from_arguments(before: &Value, after: &Value) -> MachinePlan {
 pub(super) fn record_and_check_member_plan(
     connections: &Connections,
     resource_type: &str,
-    token: &str,
+    token: &ClusterToken,
     server: &str,
     plan: MemberObjectPlan,
 ) -> Option<Diagnostic> {
     let token_in_state = connections.cluster_session(token).member_plans.token_before_recovery();
-    let session = connections.cluster_session(token_in_state.as_deref().unwrap_or(token));
+    let session = connections.cluster_session(token_in_state.as_deref().map_or(token, ClusterToken::new));
     let finding = session.member_plans.record_and_check(server, plan)?;
     // An apply plans creates and deposed objects again, without the calls that show which addresses stay.
     if !RunPhase::of_cluster(&session).shows_member_plan() {

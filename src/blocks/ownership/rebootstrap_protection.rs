@@ -6,6 +6,7 @@ use super::bootstrap_status::{
     with_known_bootstrap_phase,
 };
 use super::terraform_objects::{ObjectPlan, refuse_if_at_two_terraform_addresses};
+use crate::config::cluster_token::ClusterTokenBuf;
 use crate::config::field::Field;
 use crate::config::model::private_state::PrivateState;
 use crate::config::refusals;
@@ -54,7 +55,7 @@ pub struct ClusterResourceTypes {
     /// The resource type of the cluster's members.
     pub member_resource_type: &'static str,
     /// The attribute that identifies a cluster: its token or ID.
-    pub token_or_id_attribute: Field<String>,
+    pub token_or_id_attribute: Field<ClusterTokenBuf>,
 }
 
 pub const ETCD_RESOURCE_TYPES: ClusterResourceTypes = ClusterResourceTypes {

@@ -4,6 +4,8 @@
 use futures::future::BoxFuture;
 
 use super::missing_moved_block;
+use crate::config::cluster_token::ClusterToken;
+use crate::config::cluster_token::ClusterTokenBuf;
 use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals;
@@ -32,7 +34,7 @@ pub struct MemberResourceType {
     /// The name of the resource type.
     pub type_name: &'static str,
     /// The attribute within the resource's `cluster` that identifies the cluster: its token or ID.
-    pub cluster_token_or_id_attribute: Field<String>,
+    pub cluster_token_or_id_attribute: Field<ClusterTokenBuf>,
     /// Returns the key that identifies a member within this process, from its cluster's token and its server.
     pub make_key_in_process: fn(&str, &str) -> String,
     /// Returns whether the refresh of this state found that another Terraform object owns the member.
@@ -135,7 +137,7 @@ impl MemberResourceType {
         in_this_process().unwrap_or_else(|| (self.has_other_owner)(prior))
     }
 
-    fn cluster_token<'a>(&self, prior: &'a Value) -> Option<&'a str> {
+    fn cluster_token<'a>(&self, prior: &'a Value) -> Option<&'a ClusterToken> {
         prior.get(MEMBER.cluster()).known(self.cluster_token_or_id_attribute)
     }
 

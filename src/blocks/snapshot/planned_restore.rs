@@ -15,10 +15,10 @@ fn planned_restore_session_key(cluster: &Value) -> Option<String> {
 
 pub fn record_planned_restore(connections: &Connections, cluster: &Value, restore: Option<PlannedRestore>) {
     if let Some(key) = planned_restore_session_key(cluster) {
-        connections.cluster_session(&key).shared_plan_info.record_planned_restore(restore);
+        connections.session_without_token(&key).shared_plan_info.record_planned_restore(restore);
     }
 }
 
 pub fn planned_restore(connections: &Connections, cluster: &Value) -> Option<PlannedRestore> {
-    connections.cluster_session(&planned_restore_session_key(cluster)?).shared_plan_info.planned_restore()
+    connections.session_without_token(&planned_restore_session_key(cluster)?).shared_plan_info.planned_restore()
 }

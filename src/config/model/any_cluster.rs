@@ -44,7 +44,7 @@ impl AnyCluster {
         }
         if k3s::has_embedded_etcd(value) != Some(true) {
             // The token of k3s is a secret, and no identity.
-            model.token = value.known(K3S_CLUSTER.id()).map(str::to_owned);
+            model.token = value.known(K3S_CLUSTER.id()).map(|id| id.as_str().into());
             return Ok(Self { model, topology, k3s: None });
         }
         let cluster = from_value::<K3sClusterModel>(value).map_err(|error| unreadable(error.to_string()))?;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::config::cluster_token::ClusterToken;
 use crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE;
 use crate::core::membership::leadership::LeaderPreference;
 use crate::core::topology::{
@@ -154,7 +155,7 @@ impl ClusterModel {
     }
 
     /// The cluster token; empty only while it is not known yet.
-    pub fn token(&self) -> &str {
+    pub fn token(&self) -> &ClusterToken {
         self.token.as_deref().unwrap_or_default()
     }
 }

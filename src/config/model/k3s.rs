@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use crate::config::cluster_token::ClusterToken;
 use crate::config::declare::object;
 use crate::config::model::cluster::{self, ClusterModel};
 use crate::config::model::server;
@@ -64,7 +65,7 @@ fn share_domain(endpoints: &BTreeSet<&str>) -> bool {
 
 impl K3sClusterModel {
     /// The cluster's ID; empty only while it is not known yet.
-    pub fn id(&self) -> &str {
+    pub fn id(&self) -> &ClusterToken {
         self.id.as_deref().unwrap_or_default()
     }
 

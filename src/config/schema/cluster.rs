@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checks;
 use super::server::ServerModel;
+use crate::config::cluster_token::ClusterTokenBuf;
 use crate::config::declare::{AttributeRustType, attributes};
 use crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
@@ -30,7 +31,7 @@ attributes! {
         /// etcd's `initial-cluster-token`, which distinguishes this cluster from every other. After the bootstrap, only
         /// a `recovery` or a replacement of the cluster can change it. If you remove the argument, the cluster keeps
         /// its token. Default: random.
-        pub token: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_empty_or_newline)],
+        pub token: Option<ClusterTokenBuf> [optional_computed, use_state_for_unknown, check(checks::check_not_empty_or_newline)],
         /// The domain of the members' host names, which only the cluster's own servers resolve. It can't be changed
         /// after the bootstrap. Default: `<name>.etcd.internal`.
         domain: String [optional_computed, use_state_for_unknown, requires_replace],

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use super::checks;
 use super::cluster::CLUSTER;
 use super::server::ServerModel;
+use crate::config::cluster_token::ClusterTokenBuf;
 use crate::config::declare::attributes;
 use crate::config::schema::download_password::DOWNLOAD;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
@@ -75,7 +76,7 @@ attributes! {
         /// `ss`. A change restarts no server. Default: true.
         pub close_silent_connections: Option<bool>,
         /// The cluster's random ID.
-        pub id: Option<String> [computed, use_state_for_unknown],
+        pub id: Option<ClusterTokenBuf> [computed, use_state_for_unknown],
         deletion_protection: bool [with_schema_of(CLUSTER.deletion_protection().attribute())],
         /// The address by which all servers know each etcd member, by server name. A member gets a new address only on
         /// a new machine with a different private address. With a `datastore`, there are none.

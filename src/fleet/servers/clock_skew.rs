@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::connections::Connections;
+use crate::config::cluster_token::ClusterToken;
 use crate::config::model::ca_keys::PROVIDER_CLIENT_CERT_LIFETIME;
 use crate::config::warnings;
 use crate::core::membership::preflight::describe_clock_difference;
@@ -51,7 +52,7 @@ impl fmt::Display for SevereClockSkew {
 /// A refresh's warning if the server's clock is far off, once for each server of the cluster with this token.
 pub async fn clock_skew_warning(
     connections: &Connections,
-    token: &str,
+    token: &ClusterToken,
     host: &Host,
     server: &str,
 ) -> Option<Diagnostic> {

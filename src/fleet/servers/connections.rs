@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::cluster_shared_state::{ClusterSharedState, SharedEtcdConnection};
 use super::connection_record::ServerConnectionRecord;
 use super::revoked_in_process::RevokedInProcess;
+use crate::config::cluster_token::ClusterToken;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::ssh_settings::{HostKeysPinnedInState, SshConfig, SshConfigError};
@@ -241,7 +242,7 @@ impl Connections {
     }
 
     /// Makes the next block open a new connection, since the certificate that was borrowed may be revoked.
-    pub fn forget_shared_etcd_connections(&self, token: &str) {
+    pub fn forget_shared_etcd_connections(&self, token: &ClusterToken) {
         self.with_cluster_shared_state(token, |cluster| cluster.etcd_connections_by_trusted_cas.clear());
     }
 
@@ -252,7 +253,7 @@ impl Connections {
     /// If the provider is not configured.
     pub fn shared_etcd_connection(
         &self,
-        token: &str,
+        token: &ClusterToken,
         trusted_cas: Option<String>,
     ) -> Result<Arc<SharedEtcdConnection>, ConnectionError> {
         self.configured_state()?;
@@ -339,13 +340,19 @@ impl Connections {
 
     /// Returns the session of the cluster with this token, which all blocks of this process share. The first call for a
     /// token creates it.
-    pub fn cluster_session(&self, token: &str) -> Arc<ClusterSession> {
+    pub fn cluster_session(&self, token: &ClusterToken) -> Arc<ClusterSession> {
         self.with_cluster_shared_state(token, |cluster| Arc::clone(&cluster.session))
+    }
+
+    /// The session for what is known before a cluster has its token, or for a block that lacks the token. `key` may be
+    /// the cluster's name, which other clusters can have too.
+    pub fn session_without_token(&self, key: &str) -> Arc<ClusterSession> {
+        self.cluster_session(ClusterToken::new(key))
     }
 
     pub(super) fn with_cluster_shared_state<T>(
         &self,
-        token: &str,
+        token: &ClusterToken,
         access: impl FnOnce(&mut ClusterSharedState) -> T,
     ) -> T {
         access(self.shared_state_by_cluster_token.lock().entry(token.to_owned()).or_default())
@@ -403,7 +410,9 @@ impl Connections {
     ) -> BTreeMap<String, ClusterWideOptions> {
         self.configured_state()
             .map(|_| {
-                self.cluster_session(cluster).shared_plan_info.record_k3s_options_and_get_other_servers(server, options)
+                self.session_without_token(cluster)
+                    .shared_plan_info
+                    .record_k3s_options_and_get_other_servers(server, options)
             })
             .unwrap_or_default()
     }
@@ -427,16 +436,16 @@ mod tests {
     #[test]
     fn each_cluster_has_one_session_and_a_new_run_reaches_all() {
         let connections = Connections::default();
-        connections.cluster_session("t").shared_plan_info.record_plan_keeps_cluster();
+        connections.cluster_session(ClusterToken::new("t")).shared_plan_info.record_plan_keeps_cluster();
         assert!(
-            connections.cluster_session("t").shared_plan_info.plan_keeps_cluster()
-                && !connections.cluster_session("other").shared_plan_info.plan_keeps_cluster()
+            connections.cluster_session(ClusterToken::new("t")).shared_plan_info.plan_keeps_cluster()
+                && !connections.cluster_session(ClusterToken::new("other")).shared_plan_info.plan_keeps_cluster()
         );
-        connections.cluster_session("other").shared_plan_info.record_plan_keeps_cluster();
+        connections.cluster_session(ClusterToken::new("other")).shared_plan_info.record_plan_keeps_cluster();
         connections.reset_for_new_terraform_run();
         assert!(
-            !connections.cluster_session("t").shared_plan_info.plan_keeps_cluster()
-                && !connections.cluster_session("other").shared_plan_info.plan_keeps_cluster()
+            !connections.cluster_session(ClusterToken::new("t")).shared_plan_info.plan_keeps_cluster()
+                && !connections.cluster_session(ClusterToken::new("other")).shared_plan_info.plan_keeps_cluster()
         );
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::connections::Connections;
 use super::route_choice::{changed_routes_with_stored_host_keys, rerouted_servers};
+use crate::config::cluster_token::ClusterToken;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::member::MEMBER;
@@ -23,12 +24,12 @@ fn decode_servers(cluster: &Value) -> BTreeMap<String, ServerModel> {
 }
 
 /// Records the routes that the plan of the cluster with this token changes.
-pub fn record(connections: &Connections, token: &str, prior: &Value, planned: &Value) {
+pub fn record(connections: &Connections, token: &ClusterToken, prior: &Value, planned: &Value) {
     let routes = changed_routes_with_stored_host_keys(&decode_servers(prior), &decode_servers(planned));
     connections.with_cluster_shared_state(token, |cluster| cluster.planned_routes = routes);
 }
 
-pub fn recorded(connections: &Connections, token: &str) -> BTreeMap<String, SshOverrides> {
+pub fn recorded(connections: &Connections, token: &ClusterToken) -> BTreeMap<String, SshOverrides> {
     connections.with_cluster_shared_state(token, |cluster| cluster.planned_routes.clone())
 }
 

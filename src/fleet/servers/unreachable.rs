@@ -9,6 +9,7 @@ use futures::future::join_all;
 use super::connection_record::SshAccessDenial;
 use super::connections::{ConnectionError, Connections};
 use super::parallel::ServerStepError;
+use crate::config::cluster_token::ClusterToken;
 use crate::config::model::server::ServerModel;
 use crate::config::refusals;
 use crate::config::schema::cluster::CLUSTER;
@@ -200,7 +201,7 @@ pub async fn refuse_delete_if_unreachable(
 pub async fn member_unreachable_diagnostics(
     connections: &Connections,
     cluster: &str,
-    token: &str,
+    token: &ClusterToken,
     servers: &BTreeMap<String, ServerModel>,
     name: &str,
     error: &ConnectionError,

@@ -188,7 +188,7 @@ impl Resource for ClientCertificateResource {
             diagnostics.extend(revoke::plan_warning(prior, &planned));
         } else if !prior.is_null()
             && terraform_command::has_replace_option_for_client_certificate()
-            && self.connections.cluster_session(self.name()).once_per_run.mark_reported_if_first_in_run("replace")
+            && self.connections.session_without_token(self.name()).once_per_run.mark_reported_if_first_in_run("replace")
         {
             // A block does not know its address, and Terraform drops the warnings of the plan that shows a replacement.
             diagnostics.push(warnings::certificate_will_be_revoked("each client in -replace", Vec::new(), false));

@@ -21,6 +21,6 @@ pub(super) fn record_and_check(connections: &Connections, prior: &Value, planned
     let cas =
         BTreeSet::from_iter([prior, planned].into_iter().filter_map(|block| client_ca_certificate(block).as_str()));
     let moved =
-        cas.into_iter().filter_map(|ca| connections.cluster_session(ca).certificate_names.record(change.clone()));
+        cas.into_iter().filter_map(|ca| connections.session_without_token(ca).certificate_names.record(change.clone()));
     moved.min().map(|name| warnings::certificate_name_moves(&name))
 }

@@ -363,9 +363,9 @@ fn set_bootstrap_attributes(state: &mut Value, prior: &Value, outcome: &Outcome)
 /// the series, and the time of an empty bootstrap.
 fn generate_token_and_cas(mut planned: Value, cluster: &mut ClusterModel) -> Result<Value, Diagnostic> {
     if cluster.token.is_none() {
-        cluster.token = Some(random_hex_token()?);
+        cluster.token = Some(random_hex_token()?.as_str().into());
     }
-    planned.set(CLUSTER.token(), cluster.token());
+    planned.set(CLUSTER.token(), cluster.token().as_str());
     restore_plan::record_empty_bootstrap_time(&mut planned);
     snapshot_series::draw_if_unknown(&mut planned)?;
     let ca_error = |error: &dyn std::fmt::Display| Diagnostic::error("The CAs could not be created", error.to_string());

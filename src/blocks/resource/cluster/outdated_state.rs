@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::backend::etcd::cluster::observation::ca_digests;
 use crate::blocks::ownership::outdated_state::{older_state_authorities, older_state_token};
+use crate::config::cluster_token::ClusterToken;
 use crate::config::model::cluster::ClusterCas;
 use crate::config::model::preflight::servers_needing_preflight;
 use crate::config::schema::cluster::CLUSTER;
@@ -36,7 +37,7 @@ pub(super) fn refuse_if_state_is_outdated(
         tokens: [prior, planned]
             .into_iter()
             .filter_map(|block| block.known(CLUSTER.token()))
-            .map(str::to_owned)
+            .map(ClusterToken::to_owned)
             .collect(),
         cas: &trusted_ca_digests(prior) | &trusted_ca_digests(planned),
     };

@@ -220,14 +220,13 @@ fn switches_tls(prior: &Value, planned: &Value) -> bool {
 /// Refuses a change of the cluster's name, token, domain or `tls.enabled`, which would bootstrap a new cluster on
 /// servers with the old cluster's data. The token may change in a recovery, or if the cluster's data is lost.
 pub(super) fn check_cluster_identity_unchanged(prior: &Value, planned: &Value, data_is_lost: bool) -> Diagnostics {
-    let text = |block: &Value, field: Field<String>| block.known(field).map(str::to_owned);
-    let changes = |field: Field<String>| text(planned, field).is_some() && text(planned, field) != text(prior, field);
+    let text = |block: &Value, field: Field| block.get(field).as_str().map(str::to_owned);
+    let changes = |field: Field| text(planned, field).is_some() && text(planned, field) != text(prior, field);
     // A recovery changes the token.
     let recovers = recovery::pending_recovery(prior, planned).is_some();
-    let mut attributes: Vec<Field> = [CLUSTER.name(), CLUSTER.token(), CLUSTER.domain()]
+    let mut attributes: Vec<Field> = [CLUSTER.name().untyped(), CLUSTER.token().untyped(), CLUSTER.domain().untyped()]
         .into_iter()
         .filter(|field| changes(*field) && !((recovers || data_is_lost) && *field == CLUSTER.token()))
-        .map(Field::untyped)
         .collect();
     if switches_tls(prior, planned) {
         attributes.push(CLUSTER.tls().enabled().untyped());

@@ -10,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 use super::refusals;
 use super::warnings;
 use crate::backend::etcd::cluster::survivor_rebuild::{QuorumRecoveryBackend, move_data_aside_command};
+use crate::config::cluster_token::ClusterToken;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
 use crate::core::membership::data::loss_acknowledgement::{
@@ -185,7 +186,7 @@ pub(super) fn plan_recovery(
     check_servers(prior, planned, &recovery, &mut diagnostics);
 
     let configured_token = config.known(CLUSTER.token());
-    if configured_token.is_some_and(|token| token == recovery.old_token) {
+    if configured_token.is_some_and(|token| token.as_str() == recovery.old_token) {
         diagnostics.push(refusals::recovery_same_token());
     } else {
         planned.set(CLUSTER.token(), recovery.new_token.as_str());
@@ -253,7 +254,7 @@ pub(super) async fn recover_from_survivor(
     };
     let backend =
         QuorumRecoveryBackend { prior_cluster: &cluster, revision_was_not_bumped: OnceLock::new(), ..*backend };
-    let session = backend.connections.cluster_session(&request.old_token);
+    let session = backend.connections.cluster_session(ClusterToken::new(&request.old_token));
     recover(&backend, &request, &session.pauses).await.map_or_else(failure, |()| success_warnings(&backend))
 }
 

@@ -11,6 +11,7 @@ use super::restore_plan;
 use super::warnings;
 use crate::backend::etcd::cluster::snapshot_rollback::SnapshotRollbackBackend;
 use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
+use crate::config::cluster_token::ClusterToken;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::cluster::topology;
 use crate::config::model::server::{ServerModel, servers_with_changed_ssh_route};
@@ -181,7 +182,7 @@ pub(super) async fn run_rollback(
     };
     let request = rollback_request(planned, target, &snapshot);
 
-    let session = old_backend.connections.cluster_session(&request.old_token);
+    let session = old_backend.connections.cluster_session(ClusterToken::new(&request.old_token));
     let outcome = roll_back_to_snapshot(&backend, &request, &session.pauses).await;
     let diagnostics = match &outcome {
         Ok(_) => recovery::success_warnings(&backend.recovery_backend),

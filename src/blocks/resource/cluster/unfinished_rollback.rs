@@ -3,11 +3,12 @@
 
 use super::recovery::{RecoverySource, derive_new_token};
 use crate::backend::etcd::cluster::observation::ServerObservation;
+use crate::config::cluster_token::ClusterToken;
 use crate::fleet::servers::connections::Connections;
 
 /// Whether the servers show an unfinished rollback of the cluster with this token. Also tells the refreshes of the
 /// members, whose states keep the old token for longer than the cluster's does.
-pub(super) fn detect(connections: &Connections, token: &str, servers: &[&ServerObservation]) -> bool {
+pub(super) fn detect(connections: &Connections, token: &ClusterToken, servers: &[&ServerObservation]) -> bool {
     let successor_token = derive_new_token(token, &RecoverySource::SnapshotFile(String::new()));
     let mut marked_servers = servers.to_vec();
     marked_servers.retain(|server| {
@@ -22,8 +23,8 @@ pub(super) fn detect(connections: &Connections, token: &str, servers: &[&ServerO
 
     let rolled_back_servers = servers.iter().filter(|server| server.rolled_back_to.as_deref() == Some(token));
     let old_tokens = rolled_back_servers.filter_map(|server| server.rolled_back_from.as_deref());
-    for old_token in old_tokens.chain(is_unfinished.then_some(token)) {
-        connections.cluster_session(old_token).cluster_observations.record_rolling_back();
+    for old_token in old_tokens.chain(is_unfinished.then_some(token.as_str())) {
+        connections.cluster_session(ClusterToken::new(old_token)).cluster_observations.record_rolling_back();
     }
     is_unfinished
 }

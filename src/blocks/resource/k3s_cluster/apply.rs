@@ -145,9 +145,9 @@ impl K3sClusterResource {
 
 /// Fills in `id`, `token` and `agent_token_id` where the plan left them unknown.
 fn generate_ids_and_token(mut planned: Value) -> Result<Value, Diagnostic> {
-    for field in [K3S_CLUSTER.id(), K3S_CLUSTER.token()] {
+    for field in [K3S_CLUSTER.id().untyped(), K3S_CLUSTER.token().untyped()] {
         if planned.get(field).is_unknown() {
-            planned.set(field, random_hex_token()?);
+            planned.set(field, Value::from(random_hex_token()?));
         }
     }
     agent_token::generate_token_id(&mut planned)?;

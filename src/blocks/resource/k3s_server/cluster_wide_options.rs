@@ -48,7 +48,7 @@ fn cluster_key_across_plans(cluster: &K3sClusterModel) -> String {
         let public_address = server.public_address.as_deref().unwrap_or_default();
         format!("{}|{public_address}", server.private_address)
     });
-    match cluster.id() {
+    match cluster.id().as_str() {
         "" => format!("{} {}", cluster.name, addresses.collect::<Vec<_>>().join(" ")),
         id => id.to_owned(),
     }

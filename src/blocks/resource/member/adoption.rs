@@ -118,7 +118,10 @@ fn plan_takeover_from_old_service(
     let paths = observation.data_dir.resolved_path_if_has_data.as_deref().zip(planned.known(MEMBER.data_dir()));
     let old_and_new_data_dir = paths.filter(|(from, to)| from != to);
     let mut steps = warnings::preparation_steps(old_and_new_data_dir, &observation.unit_settings_with_side_effects);
-    let session = connections.cluster_session(planned.known(MEMBER.cluster().token()).unwrap_or(cluster.as_str()));
+    let session = match planned.known(MEMBER.cluster().token()) {
+        Some(token) => connections.cluster_session(token),
+        None => connections.session_without_token(cluster.as_str()),
+    };
     steps.retain(|step| session.once_per_run.mark_reported_if_first_in_run(step));
     if !steps.is_empty() {
         findings.push(warnings::adoption_first_steps(server, steps));

@@ -110,7 +110,8 @@ fn compaction_begins_warning(connections: &Connections, prior: &Value, planned: 
     let config = planned.get(MEMBER.config()).as_map().into_iter().flatten();
     member.config = Some(config.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect());
     let cluster = &member.cluster.name;
-    let is_first = || connections.cluster_session(cluster).once_per_run.mark_reported_if_first_in_run("compaction");
+    let is_first =
+        || connections.session_without_token(cluster).once_per_run.mark_reported_if_first_in_run("compaction");
     (compacts_by_default(&member) && is_first()).then(|| warnings::compaction_begins(cluster))
 }
 

@@ -27,7 +27,7 @@ pub(super) fn check_option_values(
         .map(|(mistake, values)| warnings::option_mistaken(mistake, values, severity));
     let is_reported = |diagnostic: &Diagnostic| {
         diagnostic.severity == Severity::Error
-            || connections.cluster_session(cluster).once_per_run.mark_reported_if_first_in_run(&diagnostic.detail)
+            || connections.session_without_token(cluster).once_per_run.mark_reported_if_first_in_run(&diagnostic.detail)
     };
     find_blocked_locks(prior, planned).into_iter().chain(mistakes).filter(is_reported).collect()
 }

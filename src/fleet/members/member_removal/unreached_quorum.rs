@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::{DistributionRemovalSteps, LeavingMember};
+use crate::config::cluster_token::ClusterToken;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::refusals;
 use crate::core::membership::quorum;
@@ -25,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// does if the refresh has shown that there is no need.
 pub(crate) fn is_check_due<'a>(
     connections: &Connections,
-    token: &str,
+    token: &ClusterToken,
     servers: impl Iterator<Item = &'a String>,
 ) -> bool {
     let unreached_count = servers.filter(|name| unreachable::was_unreached_in_refresh(name)).count();
