@@ -28,8 +28,7 @@ attributes! {
         /// The codes of warnings that you accept. A plan shows such a warning only if the plan changes its cause. You
         /// can list `layout-critical-network`, `layout-even-voters`, `layout-few-relays`, `even-servers`,
         /// `network-names-similar`, `key-shared`, `snapshot-not-copied`, `old-copies-not-deleted`,
-        /// `version-vulnerable`, `version-newer-than-known` and `without-tls`. Listing the error `adoption-opens-ports`
-        /// or `certificate-names-dropped` lets a refused adoption go ahead. `etcd_cluster_status` ignores this list.
+        /// `version-vulnerable`, `version-newer-than-known` and `without-tls`. `etcd_cluster_status` ignores this list.
         /// Default: none.
         accepted_warnings: BTreeSet<String> [check(super::accepted_warnings::check)],
         /// The private keys of

@@ -15,7 +15,7 @@ use crate::plugin::value::Value;
 attributes! {
     /// The attributes of `etcd_auth`. Users and roles have these attributes too.
     pub struct AuthModel as AUTH {
-        /// The cluster: `etcd_cluster.<name>`. This block doesn't store the cluster's private keys.
+        /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(cluster_argument_for_api_access()), narrowed_by(keep_what_reaches_cluster)],
         /// The cluster's name.
         id: String [computed, use_state_for_unknown],
@@ -51,13 +51,12 @@ attributes! {
     /// The attributes of `etcd_key`.
     pub struct KeyModel as KEY {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
-        /// The name of the key. Keys that begin with `terraform-provider-etcd/` are reserved for the provider.
+        /// The name of the key.
         key: String [required, requires_replace, check(check_key_name)],
         /// The key's value, which plans and the state show. Set one of `value`, `value_base64`, `value_wo` and
         /// `value_base64_wo`.
         value: String,
-        /// The key's value in base64, for binary data. A refresh also puts the value here if etcd holds something that
-        /// isn't text. Null while `value` is set.
+        /// The key's value in base64, for binary data. Null while `value` is set.
         value_base64: String [optional_computed, sensitive, check(check_base64)],
         /// The key's value, for secrets. Never stored. Requires `value_wo_version`.
         value_wo: String [sensitive, write_only],
@@ -74,8 +73,7 @@ attributes! {
     /// The attributes of `etcd_key_prefix`.
     pub struct KeyPrefixModel as KEY_PREFIX {
         cluster: ClusterModel [with_schema_of(AUTH.cluster().attribute())],
-        /// The beginning of each key's name, such as `/config/app/`. The provider adds no separator. If you change the
-        /// prefix, the provider writes the new keys before it deletes the old ones.
+        /// The beginning of each key's name, such as `/config/app/`. The provider adds no separator.
         prefix: String [required, check(check_prefix)],
         /// The values, by the part of the key that follows the prefix. Plans and the state show them.
         values: BTreeMap<String, String>,

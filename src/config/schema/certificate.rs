@@ -39,7 +39,7 @@ attributes! {
         /// When the certificate expires, in RFC 3339 format.
         expires_at: String [computed],
         /// All unexpired certificates that this resource issued, as a map from serial number to expiry. Deleting the
-        /// resource revokes them. May be null if `certificate_pem` is the only one known.
+        /// resource revokes them.
         certificates_issued: BTreeMap<String, String> [computed],
     }
 }

@@ -20,25 +20,22 @@ attributes! {
     /// The attributes of `etcd_cluster`, or the `cluster` argument of another block.
     #[derive(Clone, Debug, Deserialize)]
     pub struct ClusterModel as CLUSTER {
-        /// The name of the cluster: lowercase letters, digits and hyphens. It is used in file, service and member
-        /// names. Can't be changed after the bootstrap.
+        /// The name of the cluster: lowercase letters, digits and hyphens. Can't be changed after the bootstrap.
         pub name: String [required, requires_replace],
-        /// The servers of the cluster: a map of `etcd_server` objects by name. You can merge maps from several modules.
+        /// The servers of the cluster: a map of `etcd_server` objects by name.
         pub servers: BTreeMap<String, ServerModel> [required],
         /// The TLS settings of the cluster. By default the cluster uses mTLS, and creates its own peer CA and client
         /// CA.
         pub tls: Option<TlsModel>,
-        /// etcd's `initial-cluster-token`, which distinguishes this cluster from every other. After the bootstrap, only
-        /// a `recovery` or a replacement of the cluster can change it. If you remove the argument, the cluster keeps
-        /// its token. Default: random.
+        /// etcd's `initial-cluster-token`, which distinguishes this cluster from every other. If you remove the
+        /// argument, the cluster keeps its token. Default: random.
         pub token: Option<ClusterTokenBuf> [optional_computed, use_state_for_unknown, check(checks::check_not_empty_or_newline)],
         /// The domain of the members' host names, which only the cluster's own servers resolve. It can't be changed
         /// after the bootstrap. Default: `<name>.etcd.internal`.
         domain: String [optional_computed, use_state_for_unknown, requires_replace],
         /// Which URLs the members advertise to clients that read the member list, such as Patroni or `etcdctl
-        /// --cluster`: `names`, `private_addresses` or `public_addresses`. Only the cluster's own servers resolve the
-        /// names. `public_addresses` needs TLS, and a server that has no public address advertises its private one. A
-        /// change causes a rolling restart. Default: `names`, or what an adopted cluster already advertises.
+        /// --cluster`: `names`, `private_addresses` or `public_addresses`. A change causes a rolling restart. Default:
+        /// `names`, or what an adopted cluster already advertises.
         pub advertise_to_clients: Option<AdvertisedClientUrlKind> [optional_computed, check(check_advertise_to_clients)],
         /// etcd's heartbeat interval in ms. Default: the longest round trip that the provider measured between the
         /// servers, but at least 100. If you remove the argument, the cluster keeps its value.
@@ -50,19 +47,16 @@ attributes! {
         pub election_timeout: Option<u32> [optional_computed, use_state_for_unknown],
         /// The networks in which the leader should be. A timer on each server moves the leadership back there while all
         /// members are healthy. If a route between members breaks, the timer moves the leadership to a member that
-        /// still reaches all others. If you only want that protection from broken routes, list all networks. The
-        /// servers need `ss` and `etcdctl`. A change restarts no member. Default: any member may lead, and no timer
+        /// still reaches all others. The servers need `ss` and `etcdctl`. Default: any member may lead, and no timer
         /// runs.
         pub leader_networks: Option<BTreeSet<Option<String>>>,
         /// Whether a small service on each server closes peer connections that have stopped responding, for example
-        /// because a NAT dropped them. Without the service, etcd 3.5 and later need minutes to reconnect. The servers
-        /// need `ss`. A change restarts no member. Default: true.
+        /// because a NAT dropped them. The servers need `ss`. A change restarts no member. Default: true.
         pub close_silent_connections: Option<bool>,
-        /// If true, the provider refuses a plan that destroys the cluster. To destroy the cluster, first set it to
-        /// false and apply. By default a destroy is allowed, but the provider still refuses to replace so many machines
-        /// at once that the quorum is certainly lost. Only an explicit false allows that.
+        /// If true, the provider refuses a plan that destroys the cluster. An explicit false also allows a plan that
+        /// replaces too many machines to keep a quorum. Default: a destroy is allowed, and such a plan is refused.
         deletion_protection: bool,
-        /// The checks that run on new servers before anything is changed. Each check can be disabled.
+        /// The checks that run on new servers before anything is changed.
         pub preflight: Option<PreflightModel> [nested(preflight_attributes())],
         /// Creates the cluster from a snapshot. It has no effect on a cluster that already exists. Default: the cluster
         /// starts empty.
@@ -74,13 +68,12 @@ attributes! {
         recovery: RecoveryModel,
         /// Internal. A digest of each token that a recovery or a rollback has replaced.
         pub replaced_tokens: Option<Vec<Option<String>>> [computed],
-        /// The snapshot that the cluster was restored from, or last rolled back to. Null if there was none.
+        /// The snapshot that the cluster was restored from, or last rolled back to.
         pub restored: Option<RestoredSnapshot> [computed, use_state_for_unknown],
         /// Internal. When the cluster was bootstrapped without data, or null.
         pub founded_empty_at: Option<String> [computed],
-        /// Eight hexadecimal digits in the file name of each of this cluster's snapshots. They tell its snapshots from
-        /// those of other clusters with the same name. A new or restored cluster gets new digits. A recovery or a
-        /// rollback keeps them.
+        /// Eight hexadecimal digits in the file name of each of this cluster's snapshots. A new or restored cluster
+        /// gets new digits.
         pub snapshot_series: Option<String> [computed],
         /// The members' default `data_dir`, chosen when the cluster is created. It is `/var/lib/etcd-members/<name>`,
         /// unless a server already has data, a disk or a symbolic link for `/var/lib/etcd/<name>`. The cluster then
@@ -90,15 +83,14 @@ attributes! {
         id: String [computed, use_state_for_unknown],
         /// The URLs of each server's member and the peer addresses that the server uses, by server name.
         members: BTreeMap<String, MemberAddressesModel> [computed, use_state_for_unknown],
-        /// The endpoints at which clients reach the members. Known in the plan if the servers' addresses are known.
+        /// The endpoints at which clients reach the members.
         endpoints: Endpoints [computed, use_state_for_unknown, verbatim],
-        /// Like `endpoints`, but only with the members in `leader_networks`, which answer faster. If a list would then
-        /// have fewer than half of the members, it keeps them all. The shorter list has a risk: during a partial
+        /// Like `endpoints`, but only with the members in `leader_networks`, which answer faster. During a partial
         /// partition, a client may reach the quorum only through a member that is not listed.
         near_endpoints: LeaderNetworkEndpoints [computed, use_state_for_unknown, verbatim],
         /// The server and network failures that the cluster tolerates when all its members are running.
         failure_domains: FailureDomains [computed, use_state_for_unknown, verbatim],
-        /// For each `outbound_only` server, the servers that it keeps SSH links to. Null if there is no such server.
+        /// For each `outbound_only` server, the servers that it keeps SSH links to.
         links: BTreeMap<String, Vec<String>> [computed],
         /// Internal. The servers whose members bootstrapped the cluster.
         founders: Option<Vec<String>> [computed, use_state_for_unknown],
@@ -107,18 +99,17 @@ attributes! {
         pub adopted_from: Option<String> [computed, use_state_for_unknown],
         /// How far the bootstrap has come. `prepared` means that the members may bootstrap the cluster. `founded` means
         /// that the cluster has or may have had data, so it is never bootstrapped again. `stranded` means that the
-        /// bootstrap never reached a quorum, and the next apply tries again.
+        /// bootstrap failed, and the next apply tries again.
         founding: String [computed, use_state_for_unknown],
         /// The CAs of the cluster. The private keys of CAs that the cluster created are stored here and nowhere else.
         pub certificate_authorities: Option<ClusterCas> [computed, use_state_for_unknown, verbatim],
-        /// The step that a CA rotation has reached, or null if none is in progress. The value is `trusting` while the
-        /// members begin to trust both the old and the new CAs, and then `trusted`. It is `issuing` while the new CAs
-        /// reissue the certificates, and then `issued`.
+        /// The step that a CA rotation has reached, or null if none is in progress. The values are `trusting`,
+        /// `trusted`, `issuing` and `issued`, in this order.
         rotation: String [computed],
         /// The certificates that were revoked because their resource was deleted, as a map from serial number to
-        /// expiry. Null if there are none.
+        /// expiry.
         revoked_certificates: BTreeMap<String, String> [computed],
-        /// The network measurements that the preflight took when servers were added. Null if there are none.
+        /// The network measurements that the preflight took when servers were added.
         pub measured: Option<NetworkMeasurements> [computed, use_state_for_unknown],
         /// The source addresses of each server's outgoing connections, if a NAT changes them. Only etcd 3.4 needs them,
         /// as `egress_addresses`.
@@ -162,17 +153,16 @@ attributes! {
         /// (`certificate_authorities`) or to the members (`client_ca_private_key_wo`). Removing the certificate starts
         /// a rotation to a generated CA. Default: a generated CA.
         pub client_ca_certificate: Option<String>,
-        /// Further CAs whose client certificates the members accept, one certificate in PEM for each entry. The provider
-        /// never needs their keys. A change causes a rolling restart. Default: none.
+        /// Further CAs whose client certificates the members accept, one certificate in PEM for each entry. A change
+        /// causes a rolling restart. Default: none.
         pub extra_client_cas: Option<Vec<Option<String>>>,
         /// Controls the
         /// [rotation of the CAs](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/tls.md#rotate-the-cas),
         /// which has three steps. For each step, set a string that you have not used here before, such as a date, and
-        /// apply. Removing the value or going back to an earlier one does nothing.
+        /// apply.
         pub ca_rotation: Option<String>,
-        /// Certificates that the members must refuse, each in PEM or as a hexadecimal serial number. Deleting a
-        /// resource revokes its certificates without this list. A change causes a rolling restart, which ends open
-        /// connections. Default: none.
+        /// Certificates that the members must refuse, each in PEM or as a hexadecimal serial number. A change causes a
+        /// rolling restart, which ends open connections. Default: none.
         pub revoked: Option<Vec<Option<String>>>,
         /// Certificates that the members accept even if they are revoked, each in PEM or as a hexadecimal serial
         /// number. Use it to give a deleted client a grace period. Default: none.
@@ -188,7 +178,7 @@ attributes! {
     /// The cluster's attribute `certificate_authorities`: the peer CA and the client CA.
     #[derive(Clone, Debug, Deserialize)]
     pub struct ClusterCas as CLUSTER_CAS {
-        /// The peer CA, for connections between members. It signs nothing else.
+        /// The peer CA, for connections between members.
         pub peer: CaModel [computed],
         /// The client CA, for client connections.
         pub client: CaModel [computed],
@@ -251,19 +241,15 @@ attributes! {
     /// The cluster's attribute `recovery`: a request to recover from a survivor, or to roll back to a snapshot.
     #[derive(Clone, Debug, Deserialize)]
     pub struct RecoveryModel as RECOVERY {
-        /// The server whose data the recovered cluster keeps. It must stay in `servers`. The provider refuses the
-        /// recovery while the cluster may still have a quorum. Set either `survivor` or `snapshot_file`.
+        /// The server whose data the recovered cluster keeps. Set either `survivor` or `snapshot_file`.
         pub survivor: Option<String>,
-        /// The snapshot to roll back to: a file on the machine that runs Terraform, or `s3://bucket/key`. The path must
-        /// be known in the plan. A rollback discards all later writes, even in a healthy cluster.
+        /// The snapshot to roll back to: a file on the machine that runs Terraform, or `s3://bucket/key`. A rollback
+        /// discards all later writes, even in a healthy cluster.
         pub snapshot_file: Option<String> [check(checks::check_not_file_contents)],
         /// The servers that are permanently lost. Remove them from `servers` too. Leave the list out if all servers
         /// respond and have only lost their data. Default: none.
         pub lost: Option<BTreeSet<String>> [with_type(Type::List(Box::new(Type::String)))],
         /// A sentence that confirms the data loss. If it is missing or wrong, the error prints the sentence to copy.
-        /// For a recovery, it is `Recover <cluster> from <survivor>, and lose the writes that only <lost> had`. For a
-        /// rollback, it is `Roll back <cluster> to the snapshot, and lose all later writes of the cluster with the
-        /// token <token>`.
         pub accept_data_loss: String [required, nullable],
     }
 
@@ -276,7 +262,7 @@ attributes! {
         /// and public addresses for all other servers.
         by_network: BTreeMap<String, Vec<String>> [computed],
         /// Lines for `/etc/hosts` of a client outside the cluster's networks, so that clients such as `etcdctl
-        /// --cluster` can resolve the members' names. A server whose public address is a DNS name has no line.
+        /// --cluster` can resolve the members' names.
         hosts: String [computed],
         /// Lines for `/etc/hosts` of a client inside each network, by network.
         hosts_by_network: BTreeMap<String, String> [computed],
@@ -343,7 +329,7 @@ attributes! {
         to: String [computed],
         /// The destination address and port.
         address: String [computed],
-        /// The source address of the connection, as the server `to` saw it. Null if `to` already runs etcd.
+        /// The source address of the connection, as the server `to` saw it.
         source_address: String [computed],
         /// The round-trip time, in ms.
         round_trip_ms: f64 [computed],

@@ -25,15 +25,12 @@ attributes! {
     /// The attributes of `etcd_k3s_cluster`, or the `cluster` argument of another block.
     #[derive(Clone, Debug, Deserialize)]
     pub struct K3sClusterModel as K3S_CLUSTER {
-        /// The name of the cluster: lowercase letters, digits and hyphens. It is used in file and service names on the
-        /// servers. Can't be changed after the bootstrap.
+        /// The name of the cluster: lowercase letters, digits and hyphens. Can't be changed after the bootstrap.
         pub name: String [required, requires_replace],
         /// The servers of the cluster: a map of `etcd_server` objects by name. The provider translates only IPv4
         /// addresses, and uses etcd's default ports.
         pub servers: BTreeMap<String, ServerModel> [required],
-        /// An external etcd for k3s, such as a cluster of `etcd_member` resources. You can later change its endpoints
-        /// and certificate files, but you can't switch to a different etcd cluster. Default: k3s runs its embedded
-        /// etcd.
+        /// An external etcd for k3s, such as a cluster of `etcd_member` resources. Default: k3s runs its embedded etcd.
         pub datastore: Option<ExternalDatastoreModel>,
         /// The range from which an etcd member gets a virtual address if its server's private address is not unique.
         /// Nothing else in your networks may use this range. If you remove the argument, the cluster keeps its range.
@@ -51,8 +48,8 @@ attributes! {
         /// Internal. Changes with `agent_token`.
         pub agent_token_id: Option<String> [computed],
         /// Set it to true if any agent is, or will be, outside the servers' networks. The servers then advertise their
-        /// public addresses, and pod traffic uses them. Servers in several networks do that anyway. If all servers are
-        /// in one network, a change restarts them. Default: false.
+        /// public addresses, and pod traffic uses them. If all servers are in one network, a change restarts them.
+        /// Default: false.
         pub remote_agents: Option<bool>,
         // The option is set on servers whose default route is not on the private network. True for a new cluster.
         // Null means no, since agents would stay on the interface of the default route.
@@ -64,7 +61,7 @@ attributes! {
         /// Internal. Whether `secrets-encryption` defaults to `true`.
         pub secrets_encryption: Option<bool> [computed],
         /// For routers without hairpin NAT: on these ports, a server that connects to the public address of a server in
-        /// its own network is redirected to the private address. RKE2 also needs 9345. Default: `[6443]`.
+        /// its own network is redirected to the private address. Default: `[6443]`.
         join_ports: Vec<u16>,
         /// The full name of the systemd unit that must wait at boot until the address translation is set up. Default:
         /// `k3s.service`.
@@ -72,14 +69,12 @@ attributes! {
         /// Any string, such as a date. Changing it rotates the keys of the SSH links of `outbound_only` servers.
         pub link_key_rotation: Option<String>,
         /// Whether a small service on each server closes etcd's peer connections that have stopped responding, for
-        /// example because a NAT dropped them. Without the service, etcd needs minutes to reconnect. The servers need
-        /// `ss`. A change restarts no server. Default: true.
+        /// example because a NAT dropped them. The servers need `ss`. A change restarts no server. Default: true.
         pub close_silent_connections: Option<bool>,
         /// The cluster's random ID.
         pub id: Option<ClusterTokenBuf> [computed, use_state_for_unknown],
         deletion_protection: bool [with_schema_of(CLUSTER.deletion_protection().attribute())],
-        /// The address by which all servers know each etcd member, by server name. A member gets a new address only on
-        /// a new machine with a different private address. With a `datastore`, there are none.
+        /// The address by which all servers know each etcd member, by server name. With a `datastore`, there are none.
         addresses: BTreeMap<String, String> [computed],
         // Empty if no rules are active, or if the server's SSH links or its service for silent connections need an
         // apply. With a `datastore`, `unavailable` for a server without nftables.
@@ -91,8 +86,8 @@ attributes! {
         /// has none.
         urls: BTreeMap<String, String> [computed],
         /// How far the bootstrap has come. `prepared` means that one server may bootstrap the cluster. `founded` means
-        /// that the cluster has or may have had data, so it is never bootstrapped again. `stranded` means that no
-        /// server ever had data, and the next apply tries again.
+        /// that the cluster has or may have had data, so it is never bootstrapped again. `stranded` means that the
+        /// bootstrap failed, and the next apply tries again.
         founding: String [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long the create waits for servers to respond. Default: `1m`."),
@@ -124,11 +119,10 @@ attributes! {
         /// Where the k3s binary comes from: `host_path`, `upload`, or `url` with `sha256`. A different binary causes a
         /// rolling restart. Default: the server downloads the release of `version` from GitHub.
         pub install: Option<K3sBinarySourceModel>,
-        /// The version of k3s, such as `v1.36.3+k3s1`. Required unless you set `install`. If you set both, the provider
-        /// refuses a binary of another version.
+        /// The version of k3s, such as `v1.36.3+k3s1`. Required unless you set `install`.
         pub version: Option<String> [check(checks::check_not_empty_or_newline)],
         /// Options of `k3s server` by name, without leading dashes. Write lists with `jsonencode`, as in `{ "disable" =
-        /// jsonencode(["traefik"]) }`. Null values are ignored. Default: none.
+        /// jsonencode(["traefik"]) }`. Default: none.
         config: Option<BTreeMap<String, String>>,
         /// Files to write into `/etc/rancher/k3s`, such as `registries.yaml`, as a map from name to contents. Each file
         /// can have up to 1 MiB. A change causes a rolling restart. Default: none.
@@ -143,19 +137,16 @@ attributes! {
         pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::check_on_destroy(value, "keep_data", "delete_data"))],
         /// The cluster's token. Required if the `etcd_k3s_cluster` uses `token_wo`. Never stored.
         token_wo: String [write_only, sensitive, check(check_token)],
-        /// The ID of the k3s server: `<cluster>/<server>`. Unknown until k3s is installed.
+        /// The ID of the k3s server: `<cluster>/<server>`.
         id: String [computed, use_state_for_unknown],
         /// The path of the k3s binary on the server.
         pub binary: Option<String> [computed, verbatim],
-        /// The SHA-256 of the k3s binary after the last apply. If someone replaces the binary, the next apply
-        /// reinstalls the configured one and restarts k3s. With `host_path`, the apply keeps the new binary and
-        /// restarts k3s.
+        /// The SHA-256 of the k3s binary after the last apply.
         pub binary_sha256: Option<String> [computed],
-        /// The options of k3s, as they are on the server. Sensitive, since `config` and `datastore` may contain
-        /// secrets.
+        /// The options of k3s, as they are on the server.
         configuration: String [computed, sensitive, verbatim],
         /// Tells you in a plan which options of k3s change, since the plan hides `configuration`. Such a change
-        /// restarts k3s. The value is a counter followed by the options' names. Null until the first change.
+        /// restarts k3s.
         last_change: String [computed],
         /// The address of this server's etcd member. Null with a `datastore`.
         member_address: String [computed, use_state_for_unknown],
@@ -192,15 +183,14 @@ attributes! {
     /// A k3s server's attribute `install`: where its k3s binary comes from.
     #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
     pub struct K3sBinarySourceModel as INSTALL {
-        /// The path of a `k3s` binary that is already on the server. The file must be writable only by root.
+        /// The path of a `k3s` binary that is already on the server.
         pub host_path: Option<String> [check(|value| checks::check_not_empty(value).or_else(|| checks::check_server_path(value)))],
         /// The path of a `k3s` binary on the machine that runs Terraform, which is copied to the server.
         pub upload: Option<String> [check(checks::check_upload_path)],
         /// The URL from which the server downloads the `k3s` binary.
         pub url: Option<String> [check(checks::check_not_empty)],
         url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
-        /// The SHA-256 of the `k3s` binary, in hexadecimal. Required with `url`. A binary with a different checksum is
-        /// refused.
+        /// The SHA-256 of the `k3s` binary, in hexadecimal. Required with `url`.
         pub sha256: Option<String> [check(check_sha256)],
     }
 }

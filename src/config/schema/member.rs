@@ -30,13 +30,12 @@ attributes! {
     pub struct MemberModel as MEMBER {
         /// The cluster of the member: `etcd_cluster.<name>`.
         pub cluster: ClusterModel [required, nested(cluster_argument_attributes())],
-        /// The server that the member runs on: a key of the cluster's `servers`. Can't be changed while the member
-        /// runs.
+        /// The server that the member runs on: a key of the cluster's `servers`.
         pub server: String [required, requires_replace],
-        /// The version of etcd, such as `3.6.16`. A leading `v` is ignored.
+        /// The version of etcd, such as `3.6.16`.
         pub version: String [required],
-        /// Whether an older minor `version` may downgrade the whole cluster, from 3.6 to 3.5 or from 3.7 to 3.6. You
-        /// don't need it to take back an upgrade that has reached only some members. Default: false.
+        /// Whether an older minor `version` may downgrade the whole cluster, from 3.6 to 3.5 or from 3.7 to 3.6.
+        /// Default: false.
         pub allow_downgrade: Option<bool>,
         /// Where the etcd binaries come from. Default: the server downloads the official release of `version`.
         pub binary: Option<BinarySourceModel>,
@@ -44,14 +43,13 @@ attributes! {
         /// the directory. Default: the cluster's `default_data_dir`, or the directory that an adopted member has.
         pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_file_contents)],
         /// Further etcd options by flag name, without leading dashes, such as `{ "quota-backend-bytes" = "8589934592"
-        /// }`. Null values are ignored. Default: none.
+        /// }`. Default: none.
         config: Option<BTreeMap<String, String>>,
         /// What a destroy does with the member's data. `keep_data` renames the data directory. `delete_data` deletes
         /// the data directory and the scheduled snapshots on the server. Default: `keep_data`.
         pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::check_on_destroy(value, "keep_data", "delete_data"))],
-        /// An apply renews the member's certificates when they expire within this time, from `0s` to `182d`. The
-        /// provider uses at most half of the cluster's `tls.certificate_lifetime`. A renewal needs no restart. Default:
-        /// `60d`.
+        /// An apply renews the member's certificates when they expire within this time, from `0s` to `182d`. A renewal
+        /// needs no restart. Default: `60d`.
         pub renew_before: Option<String> [default("60d"), check(|value| MEMBER_RENEW_BEFORE_RANGE.check(value, "Invalid renew_before"))],
         /// Sets Linux's `net.ipv4.tcp_retries2` on the server, from 3 to 15. With `5`, Linux closes a dead connection
         /// after about 15 seconds instead of 15 minutes, so the member reconnects sooner. The setting affects every
@@ -81,8 +79,7 @@ attributes! {
         client_url: String [computed, use_state_for_unknown],
         /// The `initial-cluster` of the member: the peer URLs, with the addresses that its server uses.
         initial_cluster: String [computed, use_state_for_unknown],
-        /// The options in the member's configuration file on the server, as JSON. If the file can't be parsed, this is
-        /// its text.
+        /// The options in the member's configuration file on the server, as JSON.
         pub configuration: Option<String> [computed, use_state_for_unknown, verbatim],
         /// The state of the member's service. Besides `running`, `stopped` and `failed`, it can be `restarting` (etcd
         /// crashes repeatedly), `silent` (etcd doesn't respond, although the other members have a quorum) or `learner`
@@ -90,26 +87,24 @@ attributes! {
         service: String [computed, use_state_for_unknown],
         /// The version of etcd that is running.
         pub running_version: Option<String> [computed, use_state_for_unknown],
-        /// The SHA-256 of the `etcd` binary that the last apply left on the server. A different binary shows in
-        /// `drift`.
+        /// The SHA-256 of the `etcd` binary that the last apply left on the server.
         pub binary_sha256: Option<String> [computed, use_state_for_unknown],
         /// What was changed on the server since the last apply, by file or component. Each value begins with a
         /// [code](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/resources/member.md#drift) that
-        /// says what the next apply does about it. Empty if nothing was changed.
+        /// says what the next apply does about it.
         pub drift: Option<BTreeMap<String, String>> [computed],
         /// When the member's certificates expire, in RFC 3339 format. Null without TLS.
         certificate_expiry: PerCertificateValues [computed, use_state_for_unknown, nested(expiry_attributes())],
         /// The serial numbers of the member's certificates in hexadecimal, for `tls.revoked` of the cluster. Null
         /// without TLS.
         pub certificate_serials: Option<BTreeMap<String, Option<String>>> [computed, use_state_for_unknown, nested(CERTIFICATES.attributes())],
-        /// All unexpired certificates that were issued to this server, as a map from serial number to expiry. Deleting
-        /// the member revokes them.
+        /// All unexpired certificates that were issued to this server, as a map from serial number to expiry.
         pub certificates_issued: Option<BTreeMap<String, String>> [computed, use_state_for_unknown],
         /// Internal. This server's copy of the cluster's `revoked_certificates`.
         revoked_certificates: BTreeMap<String, String> [computed],
         /// Tells you in a plan whether the member restarts. The value is a counter followed by `no restart`, `starts`,
         /// `joins again`, or `restarts:` and the reasons, as in `#1 restarts: configuration`. If the plan shows it as
-        /// unknown, the member may restart. Null until the first change.
+        /// unknown, the member may restart.
         last_change: String [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long the member may take to bootstrap or join the cluster. Default: `5m` without progress."),
@@ -137,8 +132,7 @@ attributes! {
     /// A member's attribute `binary`: where its etcd binaries come from.
     #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
     pub struct BinarySourceModel as BINARY {
-        /// The path of an `etcd` binary that is already on the server, or of its directory. Only root may have write
-        /// access to the binary.
+        /// The path of an `etcd` binary that is already on the server, or of its directory.
         pub host_path: Option<String> [check(checks::check_not_file_contents)],
         /// The path of an `etcd` binary on the machine that runs Terraform, or of a directory with `etcd`, `etcdctl`
         /// and `etcdutl`. The provider copies them to the server.
@@ -147,8 +141,7 @@ attributes! {
         pub url: Option<String>,
         url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
         /// The expected SHA-256, in hexadecimal. For a download it is that of the archive, and with `upload` or
-        /// `host_path` that of the `etcd` binary. Required with `url` if the provider has no built-in checksum for
-        /// `version`.
+        /// `host_path` that of the `etcd` binary.
         pub sha256: Option<String>,
     }
 
@@ -174,8 +167,7 @@ attributes! {
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     pub struct ScheduledSnapshotsModel as SCHEDULED {
         /// When to take snapshots, as a systemd calendar expression such as `hourly`, `*-*-* 03:30` or `*:0/15`. Times
-        /// are in the server's time zone, unless the expression names one. Each snapshot starts after a random delay of
-        /// up to a minute.
+        /// are in the server's time zone, unless the expression names one.
         pub schedule: String [required, check(check_schedule)],
         /// How many snapshots the server keeps. It keeps fewer if the disk runs short of space. Default: 24.
         pub keep: Option<u32> [default(i64::from(DEFAULT_SNAPSHOTS_KEPT)), check(check_keep_on_server)],
@@ -195,8 +187,7 @@ attributes! {
         pub bucket: String [required, check(|value| check_bucket_setting(value, BucketSettingKind::BucketName))],
         /// The region of the S3 store. Default: `us-east-1`.
         pub region: Option<String> [default(DEFAULT_S3_REGION), check(|value| check_bucket_setting(value, BucketSettingKind::Region))],
-        /// The directory (key prefix) in the bucket. Each server writes to a subdirectory with its own name. Default:
-        /// `etcd`.
+        /// The directory (key prefix) in the bucket. Default: `etcd`.
         pub folder: Option<String> [default(DEFAULT_BUCKET_DIRECTORY), check(|value| check_bucket_setting(value, BucketSettingKind::Directory))],
         /// The S3 access key ID. Default: the instance profile of a server on Amazon EC2.
         pub access_key: Option<String> [check(|value| check_bucket_setting(value, BucketSettingKind::AccessKey))],
@@ -215,8 +206,7 @@ attributes! {
         /// The public age keys (`age1…`) for which the server encrypts each snapshot before the upload. The server
         /// needs the `age` program. A change affects only later uploads. Required unless `plaintext` is true.
         pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
-        /// Whether the server compresses each snapshot with gzip for the upload. The snapshots on the server stay
-        /// uncompressed. Default: false.
+        /// Whether the server compresses each snapshot with gzip for the upload. Default: false.
         pub compress: Option<bool>,
         /// Set it to true to upload snapshots unencrypted, without `age_recipients`. Default: false.
         plaintext: bool,

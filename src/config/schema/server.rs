@@ -21,7 +21,7 @@ attributes! {
         /// A name of your choice for the server's network. Servers in the same network connect to each other's private
         /// addresses. Servers in different networks use the public addresses.
         pub network: String [required],
-        /// The server's IPv4 or IPv6 address within its network. It must be on one of the server's interfaces.
+        /// The server's IPv4 or IPv6 address within its network.
         pub private_address: String [required],
         /// The address at which servers in other networks reach this server: its own IPv4 or IPv6 address, or that of a
         /// NAT in front of it. Use a DNS name if the IPv4 address changes. Omit it if no other network connects to this
@@ -36,9 +36,7 @@ attributes! {
         pub outbound_only: Option<bool>,
         /// Lets Terraform reach an `outbound_only` server from
         /// [outside its network](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/outbound-only.md#run-terraform-from-anywhere).
-        /// The server forwards its SSH port to the servers that it keeps SSH connections to. On those servers, the
-        /// forwarded port is on `127.0.0.1`, and its number is 10000 plus `peer_port`. Use one of those servers as
-        /// `ssh.bastion`. Default: false.
+        /// Default: false.
         pub ssh_link: Option<bool>,
         /// The port for peers, the same inside and outside the network. Default: 2380.
         pub peer_port: u16 [default(DEFAULT_PEER_PORT)],
@@ -46,8 +44,7 @@ attributes! {
         pub client_port: u16 [default(DEFAULT_CLIENT_PORT)],
         /// The ID of the server's instance or boot disk, such as `aws_instance.this.id`. When the ID changes, the
         /// provider treats the server as a new machine: the same apply pins the new host key and sets the member up
-        /// again. The provider refuses a plan that replaces too many machines to keep a quorum, unless the cluster has
-        /// `deletion_protection = false`.
+        /// again.
         instance_id: String,
         /// SSH settings for this server that override the provider's `ssh`.
         pub ssh: Option<SshOverrides>,

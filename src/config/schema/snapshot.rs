@@ -17,7 +17,7 @@ attributes! {
     /// `member`.
     #[derive(Clone, Debug, Deserialize)]
     pub struct SnapshotModel as SNAPSHOT {
-        /// The cluster: `etcd_cluster.<name>`. This block doesn't store the cluster's private keys.
+        /// The cluster: `etcd_cluster.<name>`.
         pub cluster: ClusterModel [required, nested([cluster_argument_without_ca_keys(), snapshot_writer_attributes()].concat())],
         /// A single file that each new snapshot replaces: a path on the machine that runs Terraform, or
         /// `s3://bucket/key`. Set either `path` or `directory`.

@@ -21,11 +21,9 @@ pub(super) fn schema() -> Schema {
 attributes! {
     /// The attributes of the data source `etcd_cluster_status`.
     pub(super) struct StatusAttributes as STATUS {
-        /// The cluster: `etcd_cluster.<name>` or `etcd_k3s_cluster.<name>`. This block doesn't store the cluster's
-        /// private keys or k3s' token.
+        /// The cluster: `etcd_cluster.<name>` or `etcd_k3s_cluster.<name>`.
         cluster: ClusterModel [required, nested([cluster_argument_with_ca_attributes(vec![CA.certificate().optional_input_schema()]), embedded_etcd_attributes()].concat())],
-        /// How long each server and its member may take to respond, from `1s` to `7d`. All servers are queried in
-        /// parallel. Default: `10s`.
+        /// How long each server and its member may take to respond, from `1s` to `7d`. Default: `10s`.
         timeout: String [check(timeouts::check_timeout)],
         /// Whether to report values that change all the time: `raft_index`, `raft_applied_index`, `db_size`,
         /// `db_size_in_use`, and rejected connections from non-members. Default: false, so that each read of a healthy
@@ -41,14 +39,13 @@ attributes! {
         /// The problems of the cluster, one sentence each.
         problems: Vec<String> [computed],
         /// The [codes](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/codes.md#problems) of
-        /// `problems`, sorted and without duplicates. The sentences in `problems` may change between releases, but the
-        /// codes stay the same.
+        /// `problems`, sorted and without duplicates.
         problem_codes: Vec<String> [computed],
         /// The name of the leader's server. Null if there is no leader.
         leader: String [computed],
         /// The etcd cluster ID, in hexadecimal.
         cluster_id: String [computed],
-        /// The number of voting members in the member list. If no member responds, it is the number of servers.
+        /// The number of voting members in the member list.
         voters: i64 [computed],
         /// The number of voting members that must be healthy for a quorum.
         quorum: i64 [computed],
@@ -79,10 +76,9 @@ attributes! {
         reachable: bool [computed],
         /// The state of the member's service, as systemd names it: `active`, `failed`, `inactive`.
         service: String [computed],
-        /// Whether a linearizable read through the member succeeded. A learner is healthy if it responds and has a
-        /// leader. Null if the server was not reached.
+        /// Whether a linearizable read through the member succeeded. Null if the server was not reached.
         healthy: bool [computed],
-        /// Why the member is not healthy, or could not be queried. Null if it is healthy.
+        /// Why the member is not healthy, or could not be queried.
         error: String [computed],
         /// The etcd member ID, in hexadecimal.
         member_id: String [computed],
@@ -117,8 +113,7 @@ attributes! {
         clock_offset_ms: i64 [computed],
         /// The uncertainty of `clock_offset_ms`: half a round trip, in ms, in steps of 500.
         clock_uncertainty_ms: i64 [computed],
-        /// The connections that the member rejected on its peer port in the last 10 minutes. While all its peers are
-        /// connected, rejections concern only non-members, and you see them only with `counters = true`.
+        /// The connections that the member rejected on its peer port in the last 10 minutes.
         rejected: Vec<RejectedConnections> [computed],
         /// The scheduled snapshots that the server takes (`snapshots` of `etcd_member`). Null if it takes none.
         snapshots: SnapshotsStatus [computed],
@@ -149,15 +144,13 @@ attributes! {
         reachable: bool [computed],
         /// Why `from` could not connect to `to`. Null if it could.
         error: String [computed],
-        /// The address that `from` uses for `to`, as written in its /etc/hosts. For k3s, the address after the translation.
+        /// The address that `from` uses for `to`, as written in its /etc/hosts.
         address: String [computed],
         /// The port that `from` connects to.
         port: i64 [computed],
-        /// The source address of the connection, as `to` sees it. Behind a NAT it may differ from the address at which
-        /// other servers reach `from`. Null if it is not known.
+        /// The source address of the connection, as `to` sees it. Null if it is not known.
         source_address: String [computed],
-        /// The round-trip time in ms, at least 1, and rounded to steps about 25% apart. The value is too low in a
-        /// member's first minutes if the connection goes through an SSH link, or if the server lacks bash and `ss`.
+        /// The round-trip time in ms, at least 1, and rounded to steps about 25% apart.
         rtt_ms: f64 [computed],
         /// The packet loss since the connections were opened, in percent, rounded down. It is 0 until the server `from`
         /// has sent 500 packets, and null if that server lacks `ss`.
@@ -185,8 +178,7 @@ attributes! {
         size: i64 [computed],
         /// When the newest snapshot in the bucket (`s3`) was taken, in RFC 3339 format. Null if there is none.
         copied_taken_at: String [computed],
-        /// Why the last run took or copied no snapshot, or a note that the timer is not running. Null if there is no
-        /// problem.
+        /// Why the last run took or copied no snapshot, or a note that the timer is not running.
         error: String [computed],
     }
 }
