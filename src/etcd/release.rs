@@ -1,4 +1,6 @@
 //! Where etcd's binaries come from, and how a server fetches them itself.
+//!
+//! A damaged `etcdctl` next to an intact `etcd` goes unnoticed.
 
 use std::fmt;
 

@@ -8,6 +8,8 @@
 //! process, which becomes etcd (`run`). So a refusal is the main process's exit status, 78. Only that process's status
 //! can tell systemd not to restart. As root it also restores the cluster's names in `/etc/hosts`: see
 //! [`hosts_file::restore_watcher`].
+//!
+//! The start script detects a configuration file that a power failure has emptied, but not one that it has truncated.
 
 use super::layout::{Layout, ServerPath};
 use super::release::Arch;

@@ -1,6 +1,8 @@
 //! Sets up the SSH links of `outbound_only` servers ([`crate::core::topology::ssh_links`]).
 //!
 //! Each server gets its keys first, then its files and services. Then the provider waits until the links are up.
+//!
+//! With SELinux, the audit log of a relay shows a harmless `nnp_transition` denial for sshd.
 
 mod advice;
 mod diagnose;

@@ -1,5 +1,7 @@
 //! The write-only `cluster` argument of resources that belong to a cluster. Terraform does not store it, so
 //! `cluster_revision` shows its changes.
+//!
+//! A delete gets no configuration, so it contacts only the servers that the cluster had at the resource's last update.
 
 use crate::config::declare::attributes;
 use crate::config::schema::cluster::{CLUSTER, K3S_MARKS};

@@ -2,6 +2,8 @@
 //!
 //! If sudo doesn't ask, as with `NOPASSWD` or a timestamp, its command would get the password as input, and `log_input`
 //! would record it. So nothing is sent until standard error shows either sudo's prompt or the root shell's mark.
+//!
+//! If a `.bashrc` pipes standard error through a line-based filter, the prompt never arrives and the login hangs.
 
 use std::io;
 use std::time::Duration;

@@ -4,6 +4,8 @@
 //! member, user or service, and the protocol does not mark a delete as that of a superseded object. So every create
 //! gets its own ID, the member, user or service records the ID of the newest object, and a delete with another ID
 //! removes nothing.
+//!
+//! If the server goes down during such a replacement, the delete may still remove the member, which joins again later.
 
 use std::fmt;
 
