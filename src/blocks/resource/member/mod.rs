@@ -48,7 +48,6 @@ use crate::config::model::cluster;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::timeouts;
-use crate::etcd::config::options_as_json;
 use crate::etcd::version::Version;
 use crate::fleet::members::borrow_certificate::note_revoked_certificates;
 use crate::fleet::members::removal_outcome::with_delete_timeout;
@@ -138,11 +137,7 @@ impl Resource for MemberResource {
     }
 
     fn upgrade_state(&self, _version: i64, state: serde_json::Value) -> Result<serde_json::Value, Diagnostic> {
-        let mut state = drift::upgrade_v0_state(state);
-        if let Some(serde_json::Value::String(text)) = state.get_mut(MEMBER.configuration().attribute_name()) {
-            *text = options_as_json(text);
-        }
-        Ok(state)
+        Ok(drift::upgrade_v0_state(state))
     }
 
     fn identity_attributes(&self) -> Vec<Attribute> {
