@@ -79,7 +79,7 @@ impl FakeFileServer {
         Self { address, certificate, responses_by_path, request_count }
     }
 
-    pub(super) fn write_response(stream: &mut dyn ReadWrite, response: Option<&FakeResponse>) -> std::io::Result<()> {
+    fn write_response(stream: &mut dyn ReadWrite, response: Option<&FakeResponse>) -> std::io::Result<()> {
         let (status, header, body) = match response {
             Some(FakeResponse::Body(body)) => ("200 OK", format!("Content-Length: {}", body.len()), &body[..]),
             Some(FakeResponse::Redirect(to)) => ("302 Found", format!("Content-Length: 0\r\nLocation: {to}"), &[][..]),

@@ -223,6 +223,11 @@ impl Revocation {
         self.by_server.iter().filter_map(reason).collect()
     }
 
+    /// Like [`Self::diagnostic`], for a caller that never fails.
+    pub(crate) fn warning(&self, owner: &str) -> Option<Diagnostic> {
+        self.diagnostic(owner, Severity::Warning)
+    }
+
     /// Says where the certificates of `owner`, such as "member a1", still work. That is a warning if any server has the numbers.
     pub(crate) fn diagnostic(&self, owner: &str, severity: Severity) -> Option<Diagnostic> {
         let reasons = self.reasons();

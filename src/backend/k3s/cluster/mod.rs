@@ -14,7 +14,6 @@ use std::time::Duration;
 use crate::backend::k3s::etcd_client::PEER_PORT;
 use crate::backend::k3s::observe::{K3sServerObservation, MISSING_NFT_FIB_MODULE_MESSAGE};
 use crate::backend::k3s::service_units;
-use crate::config::k3s::warnings;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::k3s::K3sClusterModel;
 use crate::core::topology::k3s_address_translation::defers_to_firewall;
@@ -22,7 +21,6 @@ use crate::core::topology::raft_timing::{K3S_ELECTION_TIMEOUT_MS, peer_connectio
 use crate::core::topology::{K3sAddressTranslation, ServerName, Topology};
 use crate::etcd::reconnect::{DesiredReconnectService, WatchedConnections};
 use crate::host::ShellFragment;
-use crate::plugin::diagnostics::Diagnostic;
 
 const REMOVE_ADDRESS_TRANSLATION_FUNCTION: ShellFragment =
     ShellFragment::functions(include_str!("untranslate.sh"), &[]);
@@ -45,11 +43,12 @@ pub(crate) struct DecodedK3sCluster {
 }
 
 impl DecodedK3sCluster {
-    /// The warning for a server whose rules open ports of its firewalld until the next apply.
-    pub(crate) fn firewalld_warning(&self, server: &str, observed: &K3sServerObservation) -> Option<Diagnostic> {
-        let rules = self.address_translation_for_nft_rules()?.nft_ruleset(&ServerName::parse(server).ok()?);
-        (defers_to_firewall(&rules) && observed.nftables_problem.is_none() && observed.has_rules_that_ignore_firewalld)
-            .then(|| warnings::k3s_firewall_takes_effect(server))
+    /// Whether the server's rules open ports of its firewalld until the next apply.
+    pub(crate) fn opens_firewalld_until_apply(&self, server: &str, observed: &K3sServerObservation) -> bool {
+        let translation = self.address_translation_for_nft_rules().zip(ServerName::parse(server).ok());
+        translation.is_some_and(|(translation, server)| defers_to_firewall(&translation.nft_ruleset(&server)))
+            && observed.nftables_problem.is_none()
+            && observed.has_rules_that_ignore_firewalld
     }
 
     /// Returns the address translation from which the servers' nftables rules are rendered, if they get any.

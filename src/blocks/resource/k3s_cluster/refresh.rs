@@ -41,7 +41,9 @@ impl K3sClusterResource {
         for (name, outcome) in &observations {
             match outcome {
                 Ok(observation) => {
-                    diagnostics.extend(decoded.firewalld_warning(name, observation));
+                    if decoded.opens_firewalld_until_apply(name, observation) {
+                        diagnostics.push(crate::config::k3s::warnings::k3s_firewall_takes_effect(name));
+                    }
                     let digest = match decoded.member_address_translation {
                         Some(_) => Some(member_rules_digest(decoded, name, observation, &mut diagnostics)),
                         None => pod_rules_digest(decoded, name, observation, &mut diagnostics),

@@ -20,7 +20,6 @@ use crate::etcd::release::Arch;
 use crate::fleet::members::borrow_certificate::client_of_server;
 use crate::fleet::members::cluster_turn::ClusterTurnError;
 use crate::host::Host;
-use crate::plugin::diagnostics::Severity;
 
 impl MemberApplyContext<'_> {
     /// Creates or updates the member, until it runs as desired. These are all steps before and after the loop. A step that
@@ -67,8 +66,7 @@ impl MemberApplyContext<'_> {
                 true,
             )
             .await
-            && let Some(warning) =
-                revocation.diagnostic(&format!("the old machine of server {}", member.server), Severity::Warning)
+            && let Some(warning) = revocation.warning(&format!("the old machine of server {}", member.server))
         {
             self.connections.warn_after_change(warning);
         }
