@@ -37,7 +37,6 @@ use crate::blocks::resource::snapshot::SnapshotResource;
 use crate::blocks::resource::user::UserResource;
 use crate::config::accepted_warnings::AcceptedWarnings;
 use crate::config::k3s;
-use crate::config::model::incomplete_cluster_argument;
 use crate::config::provider::PROVIDER;
 use crate::config::refusals::refusal_applies_to_destroy;
 use crate::config::ssh_settings::{SSH, SshConfig, SshConfigError};
@@ -135,7 +134,6 @@ impl Provider for EtcdProvider {
 
     fn validate_block(&self, name: &str, config: &Value) -> Diagnostics {
         k3s::support::check_cluster_argument(name, config)
-            .or_else(|| incomplete_cluster_argument::check(name, config))
             .into_iter()
             .filter(|_| !terraform_command::is_destroy())
             .collect()

@@ -378,7 +378,7 @@ fn refusals_have_a_code() {
     let sample = "fn refuse() { Diagnostic::error(summary, \"This step changed nothing.\") }";
     assert!(lacks_code(sample), "the test sees no refusal");
     let files = files_with(lacks_code);
-    assert!(files.is_empty(), "add a variant in `refusals.rs`: {files:#?}");
+    assert!(files.is_empty(), "add a function in `refusals.rs`: {files:#?}");
 }
 
 /// All paths with `::` in code, with groups such as `a::{b, c}` spelt out.

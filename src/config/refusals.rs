@@ -22,6 +22,15 @@ pub(crate) fn bastion_relay_changed(outbound_only_server: &str, relay_server: &s
     Diagnostic::refusal("bastion-relay-changed", summary, detail)
 }
 
+pub(crate) fn cluster_argument_incomplete(missing: &str) -> Diagnostic {
+    let detail = format!(
+        "`cluster` lacks {missing}, which this block needs. This step changed nothing. Pass the whole `etcd_cluster.<name>`, or copy {missing} from it \
+         into the object that you pass."
+    );
+    Diagnostic::refusal("cluster-argument-incomplete", "The cluster argument is incomplete", detail)
+        .at(MEMBER.cluster())
+}
+
 pub(crate) fn cluster_deletion_protected(resource_type: &str, cluster_name: &str) -> Diagnostic {
     let detail = format!(
         "The cluster has `deletion_protection = true`. This step changed nothing. To destroy the cluster, set `deletion_protection = false` in \

@@ -2,8 +2,10 @@
 
 use crate::config::field::Field;
 use crate::config::model::cluster;
+use crate::config::model::incomplete_cluster_argument;
 use crate::config::model::mocked_ports::cluster_without_mocked_ports;
 use crate::config::model::write_only_cluster_argument::with_cluster_whose_servers_are_renewed;
+use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::durations::SNAPSHOT_MAX_AGE_RANGE;
 use crate::config::schema::snapshot::SNAPSHOT;
 pub use crate::config::schema::snapshot::SnapshotModel;
@@ -53,6 +55,8 @@ pub const ATTRIBUTES_COMPUTED_PER_SNAPSHOT: [Field; 8] = [
 ];
 
 pub fn validate_destination(config: &Value, diagnostics: &mut Diagnostics) {
+    // The series is part of each file's name, and decides which files the retention deletes.
+    diagnostics.extend(incomplete_cluster_argument::check(config, &[CLUSTER.snapshot_series()]));
     let path = config.get(SNAPSHOT.path());
     let directory = config.get(SNAPSHOT.directory());
     let keep = config.get(SNAPSHOT.keep());

@@ -1,44 +1,32 @@
 //! Refuses a `cluster` argument that lacks an attribute without which a block would put data in the wrong place.
 
-use crate::config::schema::cluster::CLUSTER;
+use crate::config::field::Field;
+use crate::config::refusals;
 use crate::config::schema::member::MEMBER;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
-/// `block` is a type name. The resource and the action `etcd_snapshot` share theirs.
-pub fn check(block: &str, config: &Value) -> Option<Diagnostic> {
-    let needed = match block {
-        "etcd_member" => &[CLUSTER.default_data_dir(), CLUSTER.snapshot_series()][..],
-        "etcd_snapshot" => &[CLUSTER.snapshot_series()],
-        _ => return None,
-    };
+pub fn check(config: &Value, needed: &[Field<String>]) -> Option<Diagnostic> {
     let cluster = config.get(MEMBER.cluster());
     cluster.as_map()?;
     let missing = needed.iter().filter(|field| cluster.get(**field).is_null()).map(|field| format!("`{field}`"));
-    let missing = Some(Vec::from_iter(missing).join(" and ")).filter(|missing| !missing.is_empty())?;
-    let detail = format!(
-        "`cluster` lacks {missing}, which {block} needs. This step changed nothing. Pass the whole `etcd_cluster.<name>`, or copy {missing} from it \
-         into the object that you pass."
-    );
-    Some(Diagnostic::error("The cluster argument is incomplete", detail).at(MEMBER.cluster()))
+    let missing = Vec::from_iter(missing).join(" and ");
+    (!missing.is_empty()).then(|| refusals::cluster_argument_incomplete(&missing))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::schema::cluster::CLUSTER;
 
     #[test]
-    fn only_members_and_snapshots_need_the_attributes_and_may_wait_for_them() {
-        let is_refused = |block: &str, dir: Value, series: Value| {
-            let cluster = Value::object([("default_data_dir", dir), ("snapshot_series", series)]);
-            check(block, &Value::object([("cluster", cluster)])).is_some()
-        };
-        assert!(is_refused("etcd_member", Value::Null, "3fa9c2d1".into()));
-        assert!(is_refused("etcd_member", "/var/lib/etcd/main".into(), Value::Null));
-        assert!(is_refused("etcd_snapshot", Value::Unknown, Value::Null));
-        assert!(!is_refused("etcd_member", Value::Unknown, Value::Unknown));
-        assert!(!is_refused("etcd_snapshot", Value::Null, "3fa9c2d1".into()));
-        assert!(!is_refused("etcd_key", Value::Null, Value::Null));
-        assert!(check("etcd_member", &Value::object([("cluster", Value::Unknown)])).is_none());
+    fn only_a_null_attribute_is_refused() {
+        let is_refused =
+            |cluster: Value| check(&Value::object([("cluster", cluster)]), &[CLUSTER.snapshot_series()]).is_some();
+        let with_series = |series: Value| Value::object([("snapshot_series", series)]);
+        assert!(is_refused(with_series(Value::Null)));
+        assert!(
+            ![with_series("3fa9c2d1".into()), with_series(Value::Unknown), Value::Unknown].into_iter().any(is_refused)
+        );
     }
 }

@@ -41,7 +41,8 @@ fn merged(base: &Json, more: &Json) -> Json {
 
 /// The first configuration of the block, and what each of the others changes in it.
 fn samples(block: &Block) -> (Json, Vec<Json>) {
-    let cluster = kept("etcd_cluster");
+    let added_by_upgrade = json!({ "default_data_dir": "/var/lib/etcd/main", "snapshot_series": "0fa9c2d1" });
+    let cluster = merged(&kept("etcd_cluster"), &added_by_upgrade);
     let k3s = kept("etcd_k3s_cluster");
     let host_key = &cluster["servers"]["a1"]["host_key"];
     let peer_ca = &cluster["certificate_authorities"]["peer"];

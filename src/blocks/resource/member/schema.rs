@@ -4,7 +4,9 @@ use super::{metrics, snapshots};
 use crate::backend::etcd::member::derived_settings::parse_renewal_window;
 use crate::config::field::Field;
 use crate::config::model::cluster;
+use crate::config::model::incomplete_cluster_argument;
 use crate::config::model::write_only_cluster_argument::with_cluster_kept_in_private_state;
+use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::member::{BINARY, MEMBER};
 pub use crate::config::schema::member::{BinarySourceModel, MemberModel};
 use crate::config::schema::{checks, download_password};
@@ -43,6 +45,8 @@ pub fn validate(config: &Value) -> Diagnostics {
         }
         None => None,
     };
+    diagnostics
+        .extend(incomplete_cluster_argument::check(config, &[CLUSTER.default_data_dir(), CLUSTER.snapshot_series()]));
     validate_etcd_options(config, version.as_ref(), &mut diagnostics);
     validate_binary(config.get(MEMBER.binary()), version.as_ref(), &mut diagnostics);
     diagnostics
