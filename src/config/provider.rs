@@ -25,11 +25,11 @@ attributes! {
         /// [Servers That Can't Be Reached](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/index.md#servers-that-cant-be-reached).
         /// Environment: `ETCD_ALLOW_UNREACHABLE`. Default: false.
         allow_unreachable: bool,
-        /// The codes of warnings that you accept. A plan shows such a warning only if the plan changes its cause. You
-        /// can list `layout-critical-network`, `layout-even-voters`, `layout-few-relays`, `even-servers`,
-        /// `network-names-similar`, `key-shared`, `snapshot-not-copied`, `old-copies-not-deleted`,
-        /// `version-vulnerable`, `version-newer-than-known` and `without-tls`. `etcd_cluster_status` ignores this list.
-        /// Default: none.
+        /// The codes of warnings that you accept. Plans hide these warnings, except when a plan changes the setting or
+        /// layout that causes one. You can list `layout-critical-network`, `layout-even-voters`, `layout-few-relays`,
+        /// `even-servers`, `network-names-similar`, `key-shared`, `snapshot-not-copied`, `old-copies-not-deleted`,
+        /// `version-vulnerable`, `version-newer-than-known` and `without-tls`. The list doesn't hide any problems in
+        /// `etcd_cluster_status`. Default: none.
         accepted_warnings: BTreeSet<String> [check(super::accepted_warnings::check)],
         /// The private keys of
         /// [your own CAs](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/tls.md#your-own-cas),

@@ -18,8 +18,8 @@ use crate::plugin::value::Value;
 attributes! {
     /// The attributes that only `etcd_disarm_alarms` has.
     struct Arguments as DISARM {
-        /// Whether to disarm `CORRUPT` too. Set it only after you have replaced the member whose data differed. If the
-        /// alarm names no member, first find out which member has the correct data. Default: false.
+        /// Whether to disarm `CORRUPT` too. Set it only after you have found the member with the damaged data, and
+        /// replaced it. Default: false.
         corrupt: bool,
     }
 }

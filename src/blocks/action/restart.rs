@@ -47,11 +47,13 @@ const DEFAULT_TIMEOUT_WITH_REBOOTS: Duration = Duration::from_secs(3600);
 attributes! {
     /// The attributes that only `etcd_restart` has.
     struct Arguments as RESTART {
-        /// Whether to reboot each machine instead of restarting only etcd. The next machine reboots once the member has
-        /// been healthy again for ten seconds. With `reboot`, the default `timeout` is `1h`. Default: false.
+        /// Whether to reboot each machine instead of restarting only etcd. After each reboot, the action waits until
+        /// that machine's member has been healthy for ten seconds. With `reboot`, the default `timeout` is `1h`.
+        /// Default: false.
         reboot: bool,
-        /// Whether the action may reboot machines that also run k3s, a member of another cluster, or Terraform itself.
-        /// The action doesn't protect their quorum or their workloads. Default: false.
+        /// Whether the action is allowed to reboot machines that also run k3s, a member of another cluster, or
+        /// Terraform itself. The action checks only this cluster's quorum, so a reboot can interrupt those other
+        /// programs. Default: false.
         allow_shared_machines: bool,
     }
 }

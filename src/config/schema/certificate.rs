@@ -15,8 +15,9 @@ attributes! {
         /// The cluster: `etcd_cluster.<name>`.
         cluster: ClusterModel [required, nested(stored_cluster_argument_attributes())],
         /// The common name of the certificate. With authentication (RBAC) enabled, the client logs in as the etcd user
-        /// of this name. Omit it for clients of etcd's HTTP gateway, such as Patroni. They must log in with a password,
-        /// because the gateway then refuses certificates that have a common name. Default: none.
+        /// of this name. Omit the name for clients of etcd's HTTP gateway, such as Patroni, and give them a password
+        /// instead. While authentication is enabled, the gateway refuses certificates that have a common name. Default:
+        /// none.
         common_name: String,
         /// How long the certificate is valid, such as `720h`, from `1m` to `3650d`. Default: until its CA
         /// expires.

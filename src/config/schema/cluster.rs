@@ -33,9 +33,9 @@ attributes! {
         /// The domain of the members' host names, which only the cluster's own servers resolve. It can't be changed
         /// after the bootstrap. Default: `<name>.etcd.internal`.
         domain: String [optional_computed, use_state_for_unknown, requires_replace],
-        /// Which URLs the members advertise to clients that read the member list, such as Patroni or `etcdctl
-        /// --cluster`: `names`, `private_addresses` or `public_addresses`. A change causes a rolling restart. Default:
-        /// `names`, or what an adopted cluster already advertises.
+        /// Which URLs the members advertise to clients: `names`, `private_addresses` or `public_addresses`. It matters
+        /// for clients that read the member list, such as Patroni or `etcdctl --cluster`. A change causes a rolling
+        /// restart. Default: `names`, but an adopted cluster keeps what it already advertises.
         pub advertise_to_clients: Option<AdvertisedClientUrlKind> [optional_computed, check(check_advertise_to_clients)],
         /// etcd's heartbeat interval in ms. Default: the longest round trip that the provider measured between the
         /// servers, but at least 100. If you remove the argument, the cluster keeps its value.
@@ -45,16 +45,17 @@ attributes! {
         /// in ms. Default: ten times the longest round trip that the provider measured between the servers, but at
         /// least 1000. If you remove the argument, the cluster keeps its value.
         pub election_timeout: Option<u32> [optional_computed, use_state_for_unknown],
-        /// The networks in which the leader should be. A timer on each server moves the leadership back there while all
-        /// members are healthy. If a route between members breaks, the timer moves the leadership to a member that
-        /// still reaches all others. The servers need `ss` and `etcdctl`. Default: any member may lead, and no timer
-        /// runs.
+        /// The networks in which the leader should be. While all members are healthy, a timer on each server moves the
+        /// leadership back into these networks. If the leader can't reach some member, the timer moves the leadership
+        /// to a member that reaches all others, in any network. The timer needs `ss` and `etcdctl` on the servers.
+        /// Default: any member can lead, and no timer runs.
         pub leader_networks: Option<BTreeSet<Option<String>>>,
         /// Whether a small service on each server closes peer connections that have stopped responding, for example
         /// because a NAT dropped them. The servers need `ss`. A change restarts no member. Default: true.
         pub close_silent_connections: Option<bool>,
-        /// If true, the provider refuses a plan that destroys the cluster. An explicit false also allows a plan that
-        /// replaces too many machines to keep a quorum. Default: a destroy is allowed, and such a plan is refused.
+        /// If true, the provider refuses to destroy the cluster. If unset (the default), it allows a destroy, but still
+        /// refuses a plan that replaces so many machines at once that the cluster loses its quorum. If false, it allows
+        /// both.
         deletion_protection: bool,
         /// The checks that run on new servers before anything is changed.
         pub preflight: Option<PreflightModel> [nested(preflight_attributes())],
@@ -75,9 +76,9 @@ attributes! {
         /// Eight hexadecimal digits in the file name of each of this cluster's snapshots. A new or restored cluster
         /// gets new digits.
         pub snapshot_series: Option<String> [computed],
-        /// The members' default `data_dir`, chosen when the cluster is created. It is `/var/lib/etcd-members/<name>`,
-        /// unless a server already has data, a disk or a symbolic link for `/var/lib/etcd/<name>`. The cluster then
-        /// uses that directory instead.
+        /// The members' default `data_dir`, chosen when the cluster is created. It is normally
+        /// `/var/lib/etcd-members/<name>`. It is `/var/lib/etcd/<name>` if a server already had data, a mounted disk or
+        /// a symbolic link for that path.
         pub default_data_dir: Option<String> [computed],
         /// The name of the cluster.
         id: String [computed, use_state_for_unknown],
@@ -85,8 +86,8 @@ attributes! {
         members: BTreeMap<String, MemberAddressesModel> [computed, use_state_for_unknown],
         /// The endpoints at which clients reach the members.
         endpoints: Endpoints [computed, use_state_for_unknown, verbatim],
-        /// Like `endpoints`, but only with the members in `leader_networks`, which answer faster. During a partial
-        /// partition, a client may reach the quorum only through a member that is not listed.
+        /// Like `endpoints`, but only with the members in `leader_networks`, which answer faster. A client that uses
+        /// only these endpoints can't fall back to the other members during an outage.
         near_endpoints: LeaderNetworkEndpoints [computed, use_state_for_unknown, verbatim],
         /// The server and network failures that the cluster tolerates when all its members are running.
         failure_domains: FailureDomains [computed, use_state_for_unknown, verbatim],
@@ -97,9 +98,9 @@ attributes! {
         /// The service that ran the members before this provider adopted them, such as `etcd.service`. Null for a
         /// cluster that this provider created.
         pub adopted_from: Option<String> [computed, use_state_for_unknown],
-        /// How far the bootstrap has come. `prepared` means that the members may bootstrap the cluster. `founded` means
-        /// that the cluster has or may have had data, so it is never bootstrapped again. `stranded` means that the
-        /// bootstrap failed, and the next apply tries again.
+        /// How far the bootstrap has come. `prepared` means that the servers are ready for the bootstrap. `founded`
+        /// means that the cluster has been bootstrapped, or might have been. To protect its data, the provider never
+        /// bootstraps it again. `stranded` means that the bootstrap failed, and the next apply tries again.
         founding: String [computed, use_state_for_unknown],
         /// The CAs of the cluster. The private keys of CAs that the cluster created are stored here and nowhere else.
         pub certificate_authorities: Option<ClusterCas> [computed, use_state_for_unknown, verbatim],
@@ -158,17 +159,19 @@ attributes! {
         pub extra_client_cas: Option<Vec<Option<String>>>,
         /// Controls the
         /// [rotation of the CAs](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/tls.md#rotate-the-cas),
-        /// which has three steps. For each step, set a string that you have not used here before, such as a date, and
-        /// apply.
+        /// which has three steps. To run the next step, change this argument to any string that it has never had, such
+        /// as today's date, and apply.
         pub ca_rotation: Option<String>,
         /// Certificates that the members must refuse, each in PEM or as a hexadecimal serial number. A change causes a
         /// rolling restart, which ends open connections. Default: none.
         pub revoked: Option<Vec<Option<String>>>,
         /// Certificates that the members accept even if they are revoked, each in PEM or as a hexadecimal serial
-        /// number. Use it to give a deleted client a grace period. Default: none.
+        /// number. Use it to let a client keep connecting for a while after you delete its `etcd_client_certificate`.
+        /// Default: none.
         pub unrevoked: Option<Vec<Option<String>>>,
-        /// How long the certificates on the servers are valid, from `1h` to `3650d`. Only an apply renews them, so
-        /// apply at least twice in that time. A change restarts no member. Default: until their CA expires.
+        /// How long the certificates on the servers are valid, from `1h` to `3650d`. Only an apply renews the
+        /// certificates, so apply at least twice per lifetime. A change restarts no member. Default: until their CA
+        /// expires.
         pub certificate_lifetime: Option<String> [check(|value| MEMBER_CERT_LIFETIME_RANGE.check(value, "Invalid certificate_lifetime"))],
         /// Further DNS names and IP addresses for the certificates that members present to clients, such as a load
         /// balancer's name. A change restarts no member. Default: none.
@@ -220,10 +223,11 @@ attributes! {
         /// The snapshot to restore: a file on the machine that runs Terraform, or `s3://bucket/key`. It may be
         /// compressed with gzip. If it is encrypted, the provider needs `age_identity`.
         pub snapshot_file: String [required, check(checks::check_not_file_contents)],
-        /// The number that the restore adds to the snapshot's revision, at most `1000000000000000`. The restore also
-        /// marks all earlier revisions as compacted, so that watching clients such as Kubernetes read the data again.
-        /// Choose more than the number of revisions written since the snapshot. `0` turns both off, and is required for
-        /// etcd before 3.4.27 and 3.5.10. Default: `1000000000`.
+        /// The number that the restore adds to the snapshot's revision, at most `1000000000000000`. Choose more than
+        /// the number of revisions written since the snapshot. The restore also marks all earlier revisions as
+        /// compacted, so that watching clients such as Kubernetes read the data again. With `0`, the restore neither
+        /// raises the revision nor marks any as compacted. Set `0` for etcd older than 3.4.27, and for 3.5.0 to 3.5.9.
+        /// Default: `1000000000`.
         pub bump_revision: Option<u64> [check(check_bump_revision)],
     }
 
@@ -310,8 +314,8 @@ attributes! {
     pub struct NetworkMeasurements as MEASURED {
         /// The longest round trip between two servers, in ms.
         longest_round_trip_ms: f64 [computed],
-        /// For each server, the round trip in ms that it needs to reach a majority of the members. While that server's
-        /// member is the leader, every write takes at least this long.
+        /// The shortest time that a write takes while a given server's member is the leader, in ms, by server name. It
+        /// is the round trip from that server to a majority of the members.
         majority_round_trip_ms: Option<BTreeMap<String, u32>> [computed],
         /// The measurements for each tested pair of servers, with one entry per direction.
         links: Vec<ServerPairMeasurement> [computed],

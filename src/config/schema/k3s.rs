@@ -32,9 +32,9 @@ attributes! {
         pub servers: BTreeMap<String, ServerModel> [required],
         /// An external etcd for k3s, such as a cluster of `etcd_member` resources. Default: k3s runs its embedded etcd.
         pub datastore: Option<ExternalDatastoreModel>,
-        /// The range from which an etcd member gets a virtual address if its server's private address is not unique.
-        /// Nothing else in your networks may use this range. If you remove the argument, the cluster keeps its range.
-        /// Default: `198.18.77.0/24`.
+        /// The range of virtual addresses for etcd members. A member gets a virtual address if its server's private
+        /// address is not unique in the cluster. Nothing else in your networks may use this range. If you remove the
+        /// argument, the cluster keeps its range. Default: `198.18.77.0/24`.
         pool: String [optional_computed, use_state_for_unknown],
         /// The secret that servers and agents join with. To change it later, run `k3s token rotate` first. If you
         /// remove the argument, the cluster keeps its token. Default: random.
@@ -48,8 +48,8 @@ attributes! {
         /// Internal. Changes with `agent_token`.
         pub agent_token_id: Option<String> [computed],
         /// Set it to true if any agent is, or will be, outside the servers' networks. The servers then advertise their
-        /// public addresses, and pod traffic uses them. If all servers are in one network, a change restarts them.
-        /// Default: false.
+        /// public addresses, and pod traffic goes to those addresses. Changing this argument restarts k3s if all
+        /// servers are in one network. Default: false.
         pub remote_agents: Option<bool>,
         // The option is set on servers whose default route is not on the private network. True for a new cluster.
         // Null means no, since agents would stay on the interface of the default route.
@@ -60,8 +60,9 @@ attributes! {
         pub wireguard: Option<bool> [computed],
         /// Internal. Whether `secrets-encryption` defaults to `true`.
         pub secrets_encryption: Option<bool> [computed],
-        /// For routers without hairpin NAT: on these ports, a server that connects to the public address of a server in
-        /// its own network is redirected to the private address. Default: `[6443]`.
+        /// The ports on which servers in the same network reach each other even if their router lacks hairpin NAT. For
+        /// example, a1 and a2 share a network. When a1 connects to a2's public address on one of these ports, a rule on
+        /// a1 redirects the connection to a2's private address. Default: `[6443]`.
         join_ports: Vec<u16>,
         /// The full name of the systemd unit that must wait at boot until the address translation is set up. Default:
         /// `k3s.service`.
@@ -85,9 +86,9 @@ attributes! {
         /// The URL of each server for agents, `kubectl` and servers in other networks. A server that is `outbound_only`
         /// has none.
         urls: BTreeMap<String, String> [computed],
-        /// How far the bootstrap has come. `prepared` means that one server may bootstrap the cluster. `founded` means
-        /// that the cluster has or may have had data, so it is never bootstrapped again. `stranded` means that the
-        /// bootstrap failed, and the next apply tries again.
+        /// How far the bootstrap has come. `prepared` means that the servers are ready for the bootstrap. `founded`
+        /// means that the cluster has been bootstrapped, or might have been. To protect its data, the provider never
+        /// bootstraps it again. `stranded` means that the bootstrap failed, and the next apply tries again.
         founding: String [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long the create waits for servers to respond. Default: `1m`."),
@@ -131,9 +132,9 @@ attributes! {
         restart_triggers: BTreeMap<String, String>,
         /// What a destroy or a replacement
         /// [does with the server's data](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/k3s-operations.md#what-a-destroy-does-to-volumes).
-        /// `keep_data` renames the database and leaves local volumes in place, but deletes k3s' credentials unless the
-        /// whole cluster is destroyed. `delete_data` deletes `/var/lib/rancher/k3s`, including the local volumes, and
-        /// `/var/lib/kubelet`. Default: `keep_data`.
+        /// `keep_data` renames the database and leaves local volumes in place. If the rest of the cluster keeps
+        /// running, `keep_data` still deletes k3s' tokens and private keys from this server. `delete_data` deletes
+        /// `/var/lib/rancher/k3s`, including the local volumes, and `/var/lib/kubelet`. Default: `keep_data`.
         pub on_destroy: Option<String> [default("keep_data"), check(|value| checks::check_on_destroy(value, "keep_data", "delete_data"))],
         /// The cluster's token. Required if the `etcd_k3s_cluster` uses `token_wo`. Never stored.
         token_wo: String [write_only, sensitive, check(check_token)],

@@ -53,8 +53,8 @@ attributes! {
         pub renew_before: Option<String> [default("60d"), check(|value| MEMBER_RENEW_BEFORE_RANGE.check(value, "Invalid renew_before"))],
         /// Sets Linux's `net.ipv4.tcp_retries2` on the server, from 3 to 15. With `5`, Linux closes a dead connection
         /// after about 15 seconds instead of 15 minutes, so the member reconnects sooner. The setting affects every
-        /// program on the server, so use it only where the cluster's `close_silent_connections` can't work. Default:
-        /// the server's value stays.
+        /// program on the server, so prefer `close_silent_connections` of the `etcd_cluster` if it works on your
+        /// servers. Default: the provider leaves the setting alone.
         pub tcp_retries2: Option<i64> [check(check_tcp_retries2)],
         /// Makes the server take snapshots on a schedule, without Terraform. Default: none.
         pub snapshots: Option<ScheduledSnapshotsModel>,
@@ -102,9 +102,9 @@ attributes! {
         pub certificates_issued: Option<BTreeMap<String, String>> [computed, use_state_for_unknown],
         /// Internal. This server's copy of the cluster's `revoked_certificates`.
         revoked_certificates: BTreeMap<String, String> [computed],
-        /// Tells you in a plan whether the member restarts. The value is a counter followed by `no restart`, `starts`,
-        /// `joins again`, or `restarts:` and the reasons, as in `#1 restarts: configuration`. If the plan shows it as
-        /// unknown, the member may restart.
+        /// Tells you in a plan whether the member restarts. An example is `#1 restarts: configuration`. After the
+        /// counter comes `no restart`, `starts`, `joins again`, or `restarts:` with the reasons. If the plan shows the
+        /// value as unknown, the member might restart.
         last_change: String [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long the member may take to bootstrap or join the cluster. Default: `5m` without progress."),

@@ -31,8 +31,9 @@ attributes! {
         /// Only etcd 3.4 and k3s need them.
         egress_addresses: Option<Vec<String>>,
         /// Set it to true if other networks can't connect to the server, as behind carrier-grade NAT. The server then
-        /// keeps SSH connections, called links, open to the servers in other networks, which reach its member through
-        /// them. It needs etcd 3.5 or later, and a `peer_port` that no other server has. Default: false.
+        /// keeps an SSH connection, called a link, open to servers in other networks. Those servers reach its member
+        /// through the links. An `outbound_only` server needs etcd 3.5 or later, and a `peer_port` that no other server
+        /// has. Default: false.
         pub outbound_only: Option<bool>,
         /// Lets Terraform reach an `outbound_only` server from
         /// [outside its network](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/outbound-only.md#run-terraform-from-anywhere).

@@ -36,8 +36,8 @@ attributes! {
         pub age_recipients: Option<Vec<String>> [check(checks::check_age_recipients)],
         /// Set it to true to store snapshots in a bucket unencrypted, without `age_recipients`. Default: false.
         plaintext: bool,
-        /// The server to take the snapshot from. Naming a server also allows a snapshot after quorum loss. Default: a
-        /// healthy follower that is up to date.
+        /// The server to take the snapshot from. If the cluster has lost its quorum, you can take a snapshot only by
+        /// setting this argument. Default: a healthy follower that is up to date.
         member: String [optional_computed, use_state_for_unknown],
         /// Arbitrary values. When one of them changes, the next apply takes a new snapshot.
         triggers: BTreeMap<String, String>,

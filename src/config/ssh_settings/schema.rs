@@ -25,12 +25,12 @@ attributes! {
         /// The user's password. Environment: `ETCD_SSH_PASSWORD`.
         pub(super) password: Option<String> [sensitive],
         /// Whether to use the ssh-agent at `SSH_AUTH_SOCK`. By default, the provider uses the agent if you set neither
-        /// a key nor a password. It also uses the agent if your key is a public key, or is encrypted and you set no
-        /// passphrase. Environment: `ETCD_SSH_AGENT`.
+        /// a key nor a password. It also uses the agent if it can't use your key by itself: a public key, or an
+        /// encrypted key without `private_key_passphrase`. Environment: `ETCD_SSH_AGENT`.
         pub(super) agent: Option<bool>,
-        /// Whether the ssh-agent may offer only the key in `private_key` or `private_key_file`. Default: true if that
-        /// key is a public key, or if the provider uses the agent because the key's passphrase is not set. Environment:
-        /// `ETCD_SSH_IDENTITIES_ONLY`.
+        /// If true, the provider tries only one of the ssh-agent's keys: the one that matches `private_key` or
+        /// `private_key_file`. Default: true if you set a public key, or an encrypted key without its passphrase.
+        /// Environment: `ETCD_SSH_IDENTITIES_ONLY`.
         pub(super) identities_only: Option<bool>,
         /// The path of the known_hosts file. Default: `~/.ssh/known_hosts` and `/etc/ssh/ssh_known_hosts`. Environment:
         /// `ETCD_SSH_KNOWN_HOSTS_FILE`.
@@ -42,8 +42,9 @@ attributes! {
         /// `ssh.host_key`. With `accept_new`, the provider trusts the first key that a server or bastion presents, and
         /// pins it in the state. Environment: `ETCD_SSH_HOST_KEY_CHECKING`. Default: `strict`.
         pub(super) host_key_checking: Option<String>,
-        /// How long connecting and logging in may take, from `1s` to `1h`. A higher value doesn't lift the fixed
-        /// limits: 5 s to open the TCP connection, 30 s for one attempt, and 20 s during a refresh. Default: `15s`.
+        /// How long connecting and logging in may take, from `1s` to `1h`. Three fixed limits apply even if you set
+        /// more: 5 s to open the TCP connection, 30 s for one attempt to connect and log in, and 20 s to connect during
+        /// a refresh. Default: `15s`.
         pub(super) connect_timeout: Option<String>,
         /// How often the provider sends a keep-alive message, from `2s` to `1h`. It closes the connection after three
         /// unanswered messages. Default: `15s`.

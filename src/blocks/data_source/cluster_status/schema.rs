@@ -102,8 +102,9 @@ attributes! {
         db_size_in_use: i64 [computed],
         /// The database quota in bytes. At that size etcd refuses writes.
         quota: i64 [computed],
-        /// How long the member's disk takes to sync the write-ahead log, in ms, rounded to 10, 32, 100, 320 or 1000. It
-        /// is the mean since the member started. While the disk is slow, it is the current value instead.
+        /// How long the member's disk takes to sync the write-ahead log, in ms, rounded to 10, 32, 100, 320 or 1000.
+        /// Normally this is the mean since the member started. If the disk is slow during this read, it is the current
+        /// duration.
         wal_fsync_ms: f64 [computed],
         /// The member's alarms: `NOSPACE` or `CORRUPT`.
         alarms: Vec<String> [computed],
@@ -152,8 +153,8 @@ attributes! {
         source_address: String [computed],
         /// The round-trip time in ms, at least 1, and rounded to steps about 25% apart.
         rtt_ms: f64 [computed],
-        /// The packet loss since the connections were opened, in percent, rounded down. It is 0 until the server `from`
-        /// has sent 500 packets, and null if that server lacks `ss`.
+        /// The packet loss since the connections were opened, in percent, rounded down. The value is 0 until the server
+        /// `from` has sent 500 packets. It is null if the program `ss` is not installed on that server.
         loss_percent: f64 [computed],
         /// How many times `from` has lost its stream to `to` since it started.
         lost_streams: i64 [computed],
