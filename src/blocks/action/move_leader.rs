@@ -18,8 +18,9 @@ use crate::plugin::value::Value;
 attributes! {
     /// The attributes that only `etcd_move_leader` has.
     struct Arguments as MOVE {
-        /// The server whose member should become the leader. Default: a follower that has caught up, preferably in
-        /// `leader_networks`, and nearest to a majority.
+        /// The server whose member should become the leader. By default, the action picks a follower that has caught
+        /// up. It prefers followers in `leader_networks`, and then the shortest round trip to a majority of the
+        /// members.
         server: String,
     }
 }

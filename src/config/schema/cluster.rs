@@ -53,9 +53,9 @@ attributes! {
         /// Whether a small service on each server closes peer connections that have stopped responding, for example
         /// because a NAT dropped them. The servers need `ss`. A change restarts no member. Default: true.
         pub close_silent_connections: Option<bool>,
-        /// If true, the provider refuses to destroy the cluster. If unset (the default), it allows a destroy, but still
-        /// refuses a plan that replaces so many machines at once that the cluster loses its quorum. If false, it allows
-        /// both.
+        /// If true, the provider refuses to destroy the cluster. Default: unset, which allows a destroy. The provider
+        /// also refuses to replace so many machines at once that the cluster loses its quorum. To allow such a
+        /// replacement, set this argument to false.
         deletion_protection: bool,
         /// The checks that run on new servers before anything is changed.
         pub preflight: Option<PreflightModel> [nested(preflight_attributes())],
@@ -82,7 +82,8 @@ attributes! {
         pub default_data_dir: Option<String> [computed],
         /// The name of the cluster.
         id: String [computed, use_state_for_unknown],
-        /// The URLs of each server's member and the peer addresses that the server uses, by server name.
+        /// One entry for each server, by name. An entry has the member's URLs, and the addresses at which the server
+        /// reaches its peers.
         members: BTreeMap<String, MemberAddressesModel> [computed, use_state_for_unknown],
         /// The endpoints at which clients reach the members.
         endpoints: Endpoints [computed, use_state_for_unknown, verbatim],
@@ -112,8 +113,8 @@ attributes! {
         revoked_certificates: BTreeMap<String, String> [computed],
         /// The network measurements that the preflight took when servers were added.
         pub measured: Option<NetworkMeasurements> [computed, use_state_for_unknown],
-        /// The source addresses of each server's outgoing connections, if a NAT changes them. Only etcd 3.4 needs them,
-        /// as `egress_addresses`.
+        /// The addresses that each server's connections come from after passing through a NAT. With etcd 3.4, copy
+        /// these addresses into the server's `egress_addresses`.
         source_addresses: BTreeMap<String, Vec<String>> [computed, use_state_for_unknown],
         timeouts: Timeouts [with_schema_of(timeouts::schema_for_operations(&[
             (TIMEOUTS.create(), "How long the create waits for servers to respond. Default: `1m`."),

@@ -79,12 +79,12 @@ attributes! {
         addresses: BTreeMap<String, String> [computed],
         // Empty if no rules are active, or if the server's SSH links or its service for silent connections need an
         // apply. With a `datastore`, `unavailable` for a server without nftables.
-        /// Internal. A digest of each server's active nftables rules. A plan that changes it updates or repairs that
-        /// server's network setup.
+        /// Internal. A digest of each server's active nftables rules. If a plan changes a server's digest, the apply
+        /// updates or repairs that server's network setup.
         rules: BTreeMap<String, String> [computed],
         links: BTreeMap<String, Vec<String>> [with_schema_of(CLUSTER.links().attribute())],
-        /// The URL of each server for agents, `kubectl` and servers in other networks. A server that is `outbound_only`
-        /// has none.
+        /// The URL at which agents, `kubectl` and servers in other networks reach each server. An `outbound_only`
+        /// server has no URL.
         urls: BTreeMap<String, String> [computed],
         /// How far the bootstrap has come. `prepared` means that the servers are ready for the bootstrap. `founded`
         /// means that the cluster has been bootstrapped, or might have been. To protect its data, the provider never

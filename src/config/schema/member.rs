@@ -39,8 +39,9 @@ attributes! {
         pub allow_downgrade: Option<bool>,
         /// Where the etcd binaries come from. Default: the server downloads the official release of `version`.
         pub binary: Option<BinarySourceModel>,
-        /// The data directory of the member. It can't be changed while the member runs, and removing the argument keeps
-        /// the directory. Default: the cluster's `default_data_dir`, or the directory that an adopted member has.
+        /// The data directory of the member. It can't be changed while the member runs. If you remove the argument, the
+        /// member keeps its directory. Default: the cluster's `default_data_dir`. An adopted member keeps its existing
+        /// directory.
         pub data_dir: Option<String> [optional_computed, use_state_for_unknown, check(checks::check_not_file_contents)],
         /// Further etcd options by flag name, without leading dashes, such as `{ "quota-backend-bytes" = "8589934592"
         /// }`. Default: none.
@@ -140,8 +141,8 @@ attributes! {
         /// The URL of an etcd archive (`.tar.gz`) that the server downloads itself.
         pub url: Option<String>,
         url_password_wo: String [with_schema_of(DOWNLOAD.url_password_wo().attribute())],
-        /// The expected SHA-256, in hexadecimal. For a download it is that of the archive, and with `upload` or
-        /// `host_path` that of the `etcd` binary.
+        /// The expected SHA-256, in hexadecimal. For a download, give the checksum of the archive. With `upload` or
+        /// `host_path`, give the checksum of the `etcd` binary.
         pub sha256: Option<String>,
     }
 

@@ -27,13 +27,13 @@ attributes! {
         /// NAT in front of it. Use a DNS name if the IPv4 address changes. Omit it if no other network connects to this
         /// server.
         pub public_address: Option<String>,
-        /// The source addresses of the server's outgoing connections, if a NAT makes them differ from `public_address`.
-        /// Only etcd 3.4 and k3s need them.
+        /// The source addresses of the server's outgoing connections, if these addresses differ from `public_address`
+        /// because of a NAT. Only etcd 3.4 and k3s need this setting.
         egress_addresses: Option<Vec<String>>,
-        /// Set it to true if other networks can't connect to the server, as behind carrier-grade NAT. The server then
-        /// keeps an SSH connection, called a link, open to servers in other networks. Those servers reach its member
-        /// through the links. An `outbound_only` server needs etcd 3.5 or later, and a `peer_port` that no other server
-        /// has. Default: false.
+        /// Set it to true if other networks can't connect to the server, as behind carrier-grade NAT. This server then
+        /// opens SSH connections, called links, to the servers in other networks. The links carry etcd's peer traffic
+        /// back to this server. The setting needs etcd 3.5 or later, and a `peer_port` that no other server has.
+        /// Default: false.
         pub outbound_only: Option<bool>,
         /// Lets Terraform reach an `outbound_only` server from
         /// [outside its network](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/outbound-only.md#run-terraform-from-anywhere).

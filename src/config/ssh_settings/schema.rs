@@ -25,8 +25,8 @@ attributes! {
         /// The user's password. Environment: `ETCD_SSH_PASSWORD`.
         pub(super) password: Option<String> [sensitive],
         /// Whether to use the ssh-agent at `SSH_AUTH_SOCK`. By default, the provider uses the agent if you set neither
-        /// a key nor a password. It also uses the agent if it can't use your key by itself: a public key, or an
-        /// encrypted key without `private_key_passphrase`. Environment: `ETCD_SSH_AGENT`.
+        /// a key nor a password. The provider also uses the agent if you set a public key, or an encrypted key without
+        /// `private_key_passphrase`. Environment: `ETCD_SSH_AGENT`.
         pub(super) agent: Option<bool>,
         /// If true, the provider tries only one of the ssh-agent's keys: the one that matches `private_key` or
         /// `private_key_file`. Default: true if you set a public key, or an encrypted key without its passphrase.
@@ -46,8 +46,8 @@ attributes! {
         /// more: 5 s to open the TCP connection, 30 s for one attempt to connect and log in, and 20 s to connect during
         /// a refresh. Default: `15s`.
         pub(super) connect_timeout: Option<String>,
-        /// How often the provider sends a keep-alive message, from `2s` to `1h`. It closes the connection after three
-        /// unanswered messages. Default: `15s`.
+        /// How often the provider sends a keep-alive message, from `2s` to `1h`. The provider closes the connection
+        /// after three unanswered messages. Default: `15s`.
         pub(super) keep_alive: Option<String>,
         /// How the user becomes root.
         pub(super) sudo: Option<SudoConfig>,

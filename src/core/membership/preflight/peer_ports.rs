@@ -7,7 +7,7 @@ use super::{CheckEvaluator, DialOutcome, PeerPortDialTest, PreflightCheck, Prefl
 /// switched it off.
 pub const CHECK: PreflightCheck = PreflightCheck {
     name: "peer_ports",
-    description: "Whether the preflight checks that every server reaches the peer port of every other server, as its member will have to. If false, the \
+    description: "Whether the preflight checks that every server reaches the peer port of every other server. If false, the \
         `mtu` and `round_trips` checks are skipped too. Default: true.",
     probe_script: None,
     evaluator: CheckEvaluator::EachPair(check_peer_port),
