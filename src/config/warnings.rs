@@ -329,9 +329,7 @@ pub(crate) fn authority_expired(
         false => "Set `tls.ca_rotation` to a new value, and apply.".to_owned(),
     };
     let restart = match is_used_by_cluster {
-        true => {
-            " That apply restarts all members at once, because they can't connect to each other until they have restarted."
-        }
+        true => " That apply restarts all members at once.",
         false => "",
     };
     let detail = format!(

@@ -71,9 +71,8 @@ pub(crate) fn leader_network_unknown(network: &str) -> Diagnostic {
 }
 
 pub(crate) fn all_members_restart() -> Diagnostic {
-    let detail = "A CA of the cluster has expired and is being replaced. Until then, the members can't connect to each other, so a rolling \
-        restart is not possible. All members are stopped and started again with their data. The cluster does not respond for a few seconds. \
-        Apply when your clients can tolerate that pause.";
+    let detail = "A CA of the cluster has expired, and a rolling restart can't replace it. All members are stopped and started again with \
+        their data. The cluster does not respond for a few seconds. Apply when your clients can tolerate that pause.";
     Diagnostic::warning("all-members-restart", "All members are restarted at once", detail)
 }
 
