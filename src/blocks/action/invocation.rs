@@ -28,7 +28,8 @@ use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
 
 pub(super) use common_attributes::{
-    COMMON, check_server_exists, validate, with_common_attributes, with_timeout_for_each_member,
+    COMMON, check_server_exists, validate, with_common_attributes, with_timeout_described_as,
+    with_timeout_for_each_member,
 };
 pub(super) use maintenance_backend::{MaintenanceBackend, maintenance_members_from_survey, server_name_or_id};
 

@@ -87,15 +87,19 @@ impl Action for SnapshotAction {
     }
 
     fn schema(&self) -> Schema {
-        let attributes = invocation::with_common_attributes(vec![
-            SNAPSHOT.path().attribute(),
-            SNAPSHOT.directory().attribute(),
-            SNAPSHOT.keep().attribute(),
-            SNAPSHOT.max_age().attribute(),
-            SNAPSHOT.age_recipients().attribute(),
-            SNAPSHOT.plaintext().attribute(),
-            SNAPSHOT.member().optional_input_schema(),
-        ]);
+        let timeout = "How long the whole action may take, from `1s` to `7d`. Without it, the action fails only if no data arrives for 10 minutes.";
+        let attributes = invocation::with_timeout_described_as(
+            timeout,
+            vec![
+                SNAPSHOT.path().attribute(),
+                SNAPSHOT.directory().attribute(),
+                SNAPSHOT.keep().attribute(),
+                SNAPSHOT.max_age().attribute(),
+                SNAPSHOT.age_recipients().attribute(),
+                SNAPSHOT.plaintext().attribute(),
+                SNAPSHOT.member().optional_input_schema(),
+            ],
+        );
         Schema {
             version: 0,
             description: "Saves a snapshot of a cluster in a bucket, or on the machine that runs Terraform.",

@@ -33,6 +33,14 @@ pub(in crate::blocks::action) fn with_common_attributes(action_attributes: Vec<A
 /// Like [`with_common_attributes`], for an action that goes through the members.
 pub(in crate::blocks::action) fn with_timeout_for_each_member(action_attributes: Vec<Attribute>) -> Vec<Attribute> {
     let description = "How long the whole action may take, from `1s` to `7d`. Default: `10m` for each member.";
+    with_timeout_described_as(description, action_attributes)
+}
+
+/// Like [`with_common_attributes`], for an action whose `timeout` has another default.
+pub(in crate::blocks::action) fn with_timeout_described_as(
+    description: &'static str,
+    action_attributes: Vec<Attribute>,
+) -> Vec<Attribute> {
     let timeout = COMMON.timeout().attribute().describe(description);
     [vec![COMMON.cluster().attribute()], action_attributes, vec![timeout]].concat()
 }
