@@ -9,7 +9,7 @@ use terraform_provider_etcd::provider::provider;
 use crate::terraform::{Workspace, combined_output};
 
 /// Each has its upgrade step.
-const BREAKS_IN_CHANGELOG: [&str; 5] = [
+const DOCUMENTED_BREAKS: [&str; 5] = [
     ".data_source_schemas.etcd_keys.block.attributes.values: became sensitive",
     ".data_source_schemas.etcd_keys.block.attributes.values_base64: became sensitive",
     ".resource_schemas.etcd_k3s_server.block.attributes.configuration: became sensitive",
@@ -80,5 +80,5 @@ async fn the_schema_has_all_that_the_release_had() {
     let now: Json = serde_json::from_slice(&printed.stdout).unwrap_or_else(|_| panic!("{}", combined_output(&printed)));
     let old: Json = serde_json::from_str(include_str!("states/compression/schema.json")).unwrap();
     let of_provider = |all: &Json| all["provider_schemas"]["registry.terraform.io/crossnet/etcd"].clone();
-    assert_eq!(breaking_changes("", &of_provider(&old), &of_provider(&now)), BREAKS_IN_CHANGELOG);
+    assert_eq!(breaking_changes("", &of_provider(&old), &of_provider(&now)), DOCUMENTED_BREAKS);
 }

@@ -125,7 +125,7 @@ fn advice_about_a_token_works() -> Result<()> {
     let words = "Recover main from c1, and lose the writes that only other members had";
     let recovery = format!("{{ survivor = \"c1\", lost = [], accept_data_loss = {} }}", hcl_string(words));
     let recovering = usual.clone().with_cluster("recovery", recovery);
-    user.assert_refused(&recovering, &["Set `token` to a different value"])?;
+    user.assert_refused(&recovering, &["Set `token` to a new value"])?;
     let recovering = recovering.with_cluster("token", hcl_string("next"));
     let (_, output) =
         user.assert_refused(&recovering, &["holds data of an unknown cluster", "write the cluster's `token` into"])?;
