@@ -7,7 +7,6 @@ use crate::backend::etcd::member::apply_context::MemberApplyContext;
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::observation::timers::FaultySnapshotSetting;
-use crate::backend::etcd::member::parts::scheduled_snapshots::bucket_files_change;
 use crate::core::membership::member::MemberServiceState;
 use crate::core::membership::member::bucket_test::BucketSetup;
 use crate::host::server_text_sanitizing::to_single_line;
@@ -45,7 +44,7 @@ impl MemberApplyContext<'_> {
         plan: &InstallPlan,
         observed: &ObservedMemberServer,
     ) -> Option<BucketSetup> {
-        bucket_files_change(&self.decoded.layout, &plan.files, observed).then(|| BucketSetup {
+        plan.changes_bucket_files.then(|| BucketSetup {
             restores_snapshot: observed.permit.restore.is_some(),
             member_is_running: observed.service.state == MemberServiceState::Running
                 && !observed.service.is_crash_looping,

@@ -25,6 +25,7 @@ pub(crate) struct InstallPlan {
     /// The parts whose script steps have to run.
     parts_needing_steps: Vec<&'static dyn MemberPart>,
     pub(crate) is_up_to_date: bool,
+    pub(super) changes_bucket_files: bool,
     pub(crate) restart_reasons: BTreeSet<RestartReason>,
 }
 
@@ -102,6 +103,7 @@ impl MemberApplyContext<'_> {
         }
         Ok(InstallPlan {
             is_up_to_date,
+            changes_bucket_files: parts::scheduled_snapshots::bucket_files_change(self.decoded, observed)?,
             files,
             certificates,
             revoked,

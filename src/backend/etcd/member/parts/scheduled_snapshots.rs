@@ -192,9 +192,15 @@ fn obsolete_setup_file_paths(desired: Option<&DesiredSnapshotSetup>, layout: &La
 /// # Errors
 ///
 /// If a problem on the server prevents scheduled snapshots.
-pub(crate) fn bucket_files_change(layout: &Layout, desired: &[DesiredFile], observed: &ObservedMemberServer) -> bool {
+pub(crate) fn bucket_files_change(
+    decoded: &DecodedMember,
+    observed: &ObservedMemberServer,
+) -> Result<bool, MemberApplyError> {
+    let layout = &decoded.layout;
+    let desired = desired_snapshot_setup(decoded, observed)?;
     let paths = [upload::copy_script_file(layout), secret_key_file(layout), ca_file(layout)];
-    desired.iter().any(|file| paths.contains(&file.path) && !file.is_up_to_date(observed))
+    let mut files = desired.iter().flat_map(|desired| &desired.files);
+    Ok(files.any(|file| paths.contains(&file.path) && !file.is_up_to_date(observed)))
 }
 
 /// Returns how the snapshot setup on the server differs from the desired one, by file or part.
