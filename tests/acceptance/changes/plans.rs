@@ -78,7 +78,7 @@ fn changed_lines_per_member(plan: &str) -> Vec<Vec<&str>> {
     let is_news = |line: &&str| {
         let line = line.trim();
         let marked = ["+ ", "- ", "~ "].iter().any(|mark| line.starts_with(mark));
-        let opens = line.ends_with('{') || line.ends_with('[') || line.ends_with("<<-EOT");
+        let opens = line.ends_with(['{', '[', '(']) || line.ends_with("<<-EOT");
         // OpenTofu 1.11 has a line for each attribute that it does not store.
         marked && !opens && !line.ends_with("(write-only attribute)")
     };
