@@ -179,9 +179,8 @@ pub(crate) fn cluster_unreached(cluster: &str, connect_errors_by_server: &BTreeM
          2. If the configuration has new addresses or new `ssh` settings for all servers, run `terraform \
          apply` once with ETCD_ALLOW_UNREACHABLE=true, also before a destroy. A refresh knows only those \
          in the state, and the apply then moves the members with their data.\n\
-         3. If all of these machines are permanently lost, set `allow_unreachable = true` in the \
-         provider's configuration, or ETCD_ALLOW_UNREACHABLE=true in the environment. Then run the \
-         command again.",
+         3. If all of these machines are permanently lost, run the command again with \
+         ETCD_ALLOW_UNREACHABLE=true. The guide \"Disaster recovery\" shows how to get the data back from a snapshot.",
         error_lines.join("\n")
     );
     let summary = format!("No server of the cluster {cluster} could be reached");

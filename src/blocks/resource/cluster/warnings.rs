@@ -231,9 +231,9 @@ pub(crate) fn rollback_inert(acknowledged_token: &str, current_token: &str) -> D
 
 pub(crate) fn cluster_rolled_back(cluster: &str, snapshot_file: &str) -> Diagnostic {
     let detail = format!(
-        "The old members are stopped, and their data is in `member.before-<time>` in the data directories. The members of this apply \
-         continue from {snapshot_file}. What is left to do:\n\n  1. Keep lost or replaced machines off, or delete them.\n  2. Restart the clients \
-         that watch keys. Some, such as Traefik, keep old values without an error.\n  3. Remove `recovery`, and apply."
+        "The members of this apply continue from {snapshot_file}. On each server that the apply reached, any old member is stopped, and its \
+         data is in `member.before-<time>` in the data directory. What is left to do:\n\n  1. Keep lost or replaced machines off, or delete them.\n  2. Restart the \
+         clients that watch keys. Some, such as Traefik, keep old values without an error.\n  3. Remove `recovery`, and apply."
     );
     Diagnostic::warning("cluster-rolled-back", format!("Cluster {cluster} is rolled back"), detail)
         .at(CLUSTER.recovery())
