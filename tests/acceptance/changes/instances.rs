@@ -248,6 +248,11 @@ fn no_running_member_loses_its_machine_beside_a_dead_server() -> Result<()> {
 
     // A silent end leaves the connections to c1 open.
     lab.set_plugged("c1", false)?;
+    let recently_heard =
+        "ss -Htni state established dst 203.0.113.30 | grep -E 'bytes_received.* lastrcv:[0-3]?[0-9]{1,3} '";
+    for host in ["a1", "b1"] {
+        eventually("c1 has been silent for four seconds", || Ok(!lab.exec(host, recently_heard)?.success()))?;
+    }
     replace("a1")?.expect_refusal("machines-protected", &["Repair c1 first", "terraform apply -target="])?;
     replace("c1")?.expect_success()?;
 
