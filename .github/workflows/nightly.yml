@@ -13,6 +13,9 @@ jobs:
   trials:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
+    env:
+      # Warnings fail `doc-links` and the slices, and each version of Rust brings new lints.
+      RUSTUP_TOOLCHAIN: 1.95.0
     strategy:
       fail-fast: false
       matrix:
@@ -62,11 +65,14 @@ jobs:
       # The runner has conda, which takes the same arguments.
       - run: sudo ln -s "$CONDA/bin/conda" /usr/local/bin/micromamba
         if: startsWith(matrix.trial, 'kube')
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/slow ${{ matrix.trial }}
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - run: sudo --preserve-env=RUSTUP_TOOLCHAIN env "PATH=$PATH" "HOME=$HOME" tests/slow ${{ matrix.trial }}
 
   slices:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
+    env:
+      RUSTUP_TOOLCHAIN: 1.95.0
     strategy:
       fail-fast: false
       matrix:
@@ -75,7 +81,8 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/run --slice ${{ matrix.slice }}
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - run: sudo --preserve-env=RUSTUP_TOOLCHAIN env "PATH=$PATH" "HOME=$HOME" tests/run --slice ${{ matrix.slice }}
 
   other-etcd:
     runs-on: ubuntu-24.04
@@ -101,7 +108,7 @@ jobs:
           fetch-depth: 0
       # Root builds the release from this clone's history.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" git config --global --add safe.directory '*'
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/upgrade 9f6af53a
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/upgrade 240e181e
 
   same-bytes:
     runs-on: ubuntu-24.04

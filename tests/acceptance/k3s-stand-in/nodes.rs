@@ -46,16 +46,16 @@ fn now() -> Duration {
 pub(crate) fn finalize_deleted_nodes() -> Result<()> {
     let deleted = etcd::local_etcdctl(&["get", "--prefix", "/stand-in/deleted/"])?;
     let lines: Vec<&str> = deleted.lines().collect();
-    for pair in lines.chunks_exact(2) {
-        let object = pair[0].trim_start_matches("/stand-in/deleted/");
-        if now() < Duration::from_secs(pair[1].parse()?) {
+    for [key, due] in lines.as_chunks().0 {
+        let object = key.trim_start_matches("/stand-in/deleted/");
+        if now() < Duration::from_secs(due.parse()?) {
             continue;
         }
         if let Some(id) = member_id_of_node(object)? {
             etcd::local_etcdctl(&["member", "remove", &id])?;
         }
         etcd::local_etcdctl(&["del", &format!("/stand-in/{object}")])?;
-        etcd::local_etcdctl(&["del", pair[0]])?;
+        etcd::local_etcdctl(&["del", key])?;
     }
     Ok(())
 }
