@@ -34,9 +34,14 @@ pub(crate) fn sign_user_key(ca: &Path, key: &Path, user: &str) {
     );
 }
 
+/// A port on which nobody listens. A closed connection stays on it in TIME_WAIT, so for a minute the kernel gives it to no
+/// other test. sshd and etcd can still bind it, with `SO_REUSEADDR`.
 pub(crate) fn free_port() -> u16 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    listener.local_addr().expect("bound").port()
+    let address = listener.local_addr().expect("bound");
+    let _client = TcpStream::connect(address).expect("connected");
+    drop(listener.accept().expect("accepted"));
+    address.port()
 }
 
 impl Sshd {
