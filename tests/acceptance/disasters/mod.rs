@@ -13,7 +13,7 @@ pub(crate) mod lost_quorum;
 pub(crate) mod off_site;
 mod old_data;
 mod recovery_advice;
-mod replaced_members;
+pub(crate) mod replaced_members;
 pub(crate) mod restore;
 mod restored_machines;
 pub(crate) mod rollback;

@@ -15,7 +15,7 @@ use crate::takeover::adoption::{import_blocks, import_by_id};
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const DATA: &str = "/var/lib/etcd-members/main/member";
 
-fn wait_for_refusal(lab: &Lab, host: &str) -> Result<()> {
+pub(crate) fn wait_for_refusal(lab: &Lab, host: &str) -> Result<()> {
     let log = "journalctl -b -u etcd-main 2>/dev/null; cat /var/log/etcd-services/etcd-main.service.log";
     eventually(&format!("the guard on {host} refuses its member"), || {
         Ok(lab.exec(host, log)?.stdout.contains("run-anyway") && !lab.exec(host, "pgrep -x etcd")?.success())

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
 
 use crate::bootstrap::rebootstrap::recover_moved_aside_data;
+use crate::disasters::replaced_members::wait_for_refusal;
 use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::etcd_version::TESTED_ETCD_VERSION;
 use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl, run_on};
@@ -256,7 +257,8 @@ fn advice_for_a_lost_quorum_works() -> Result<()> {
     let (_, output) = user.assert_refused(&recovering(&["a1"], "\"b1\", \"c1\"", "yes")?, &["accept_data_loss"])?;
     let gone = |hosts: &[&str]| recovering(hosts, "\"b1\", \"c1\"", &words(&output)?);
     user.assert_apply_recovers(&gone(&["a1"])?, &["a1"]).context("from the only one")?;
-    back("b1")?;
+    lab.power_on("b1")?;
+    wait_for_refusal(&lab, "b1")?;
     user.assert_refused(&gone(&["a1", "b1"])?, &["Code: recovery-lost-server-stays", "remove `recovery`"])?;
     let two = count(&["a1", "b1"], 20002)?;
     let (output, _) =
