@@ -7,6 +7,7 @@ use crate::config::declare::attributes;
 use crate::config::schema::cluster::{CLUSTER, K3S_MARKS};
 use crate::config::schema::member::MEMBER;
 use crate::plugin::schema::{Attribute, AttributeKind, CompanionAttributeNames};
+use crate::plugin::value::Value;
 
 attributes! {
     /// The computed attributes that accompany a write-only `cluster` argument.
@@ -75,6 +76,12 @@ fn without_stored_marks(mut cluster: Attribute) -> Attribute {
         }
     }
     cluster
+}
+
+/// Whether Terraform has dropped the private state, as it does when the provider is killed. Then nothing was refreshed,
+/// and the `cluster` of `prior` is only a copy of the configured one.
+pub fn was_lost(prior: &Value) -> bool {
+    prior.get(REFERENCE.cluster_revision()).is_null()
 }
 
 /// Whether this attribute is one of [`ClusterArgumentCompanions`], which only accompany `cluster`.

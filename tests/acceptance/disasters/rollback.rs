@@ -194,6 +194,10 @@ fn a_rollback_that_is_killed_at_each_step_converges() -> Result<()> {
         ensure!(revision(&lab, hosts[0])? >= least);
         assert_one_cluster(&lab, hosts)?;
         ensure!(run_etcdctl(&lab, hosts[1], "get --print-value-only kept")?.trim() == "one");
+        for host in hosts {
+            let names_old_cluster = "grep -v -e ----- /etc/etcd/main/pki/peer.crt | base64 -d | grep -Fq replaces.";
+            run_on(&lab, host, names_old_cluster).with_context(|| format!("{host} would stop no old member"))?;
+        }
         terraform.assert_empty_plan()
     };
     let (old, recovery) = (revision(&lab, "a1")?, rollback_hcl(&terraform, "one.db", &[])?);

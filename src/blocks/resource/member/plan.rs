@@ -75,6 +75,7 @@ fn mark_changing_results_unknown(prior: &Value, planned: &mut Value) {
     let has_tls = planned.known(MEMBER.cluster().tls().enabled()) != Some(false);
     if adopts
         || may_move
+        || write_only_cluster_argument::was_lost(prior)
         || drift::needs_new_certificates(prior)
         || plan_changes_certificates(prior, planned)
         || cert_renewal_window_may_grow(prior, planned)
@@ -397,6 +398,22 @@ mod tests {
         assert_eq!(planned("3.6.16", "v3.6.16").as_deref(), Some("3.6.16"));
         assert_eq!(planned("v3.6.16", "3.6.16").as_deref(), Some("v3.6.16"));
         assert_eq!(planned("3.6.16", "v3.6.17").as_deref(), Some("v3.6.17"));
+    }
+
+    #[test]
+    fn certificates_may_change_if_the_last_cluster_is_lost() {
+        let may_change = |revision: Value| {
+            let prior = Value::object([
+                ("cluster_revision", revision),
+                ("certificate_expiry", Value::object([])),
+                ("renew_before", "720h".into()),
+            ]);
+            let mut planned = prior.clone();
+            mark_changing_results_unknown(&prior, &mut planned);
+            planned.get("certificate_serials").is_unknown()
+        };
+        assert!(may_change(Value::Null));
+        assert!(!may_change("main, 3 servers, 0a97b9bf".into()));
     }
 
     #[test]

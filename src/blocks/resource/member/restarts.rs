@@ -10,7 +10,7 @@ use crate::blocks::ownership::change_order_refusals::prior_and_planned_cluster_s
 use crate::config::model::last_change::numbered_change;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::service_attribute::ServiceState;
-use crate::config::model::write_only_cluster_argument::REFERENCE;
+use crate::config::model::write_only_cluster_argument;
 use crate::config::restart_impact::RestartImpact;
 use crate::config::schema::member::MEMBER;
 use crate::core::membership::member::restart_reason::RestartReason;
@@ -52,7 +52,7 @@ impl UpdateEffectOnProcess {
             self
         } else if planned.get(MEMBER.member_id()).is_unknown() {
             Self::MayRestart("no restart, unless the machine is new")
-        } else if prior.get(REFERENCE.cluster_revision()).is_null() {
+        } else if write_only_cluster_argument::was_lost(prior) {
             Self::MayRestart("restarts if the cluster differs")
         } else if private.has_flag(PrivateFlag::RefreshCouldNotObserveServer) {
             Self::MayRestart("restarts if the server differs")
@@ -128,10 +128,7 @@ pub(super) fn plan_last_change_and_restart_reasons(
     private.planned_restart_reasons = None;
     let last_change = prior.get(MEMBER.last_change());
     planned.set(MEMBER.last_change(), last_change.clone());
-    // The private state is lost, as after a provider was killed. Nothing was refreshed, and the last `cluster` is
-    // unknown.
-    let lacks_cluster = prior.get(REFERENCE.cluster_revision()).is_null();
-    if prior.is_null() || (plan_changes_nothing(prior, planned) && !lacks_cluster) {
+    if prior.is_null() || (plan_changes_nothing(prior, planned) && !write_only_cluster_argument::was_lost(prior)) {
         return;
     }
     if !config.is_wholly_known() {
