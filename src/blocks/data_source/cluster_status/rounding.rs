@@ -14,8 +14,9 @@ const JITTER_TOLERANCE_MS: f64 = 2.0;
 /// Clock offsets are rounded to a multiple of this many ms. etcd itself warns from 1 s on.
 const CLOCK_OFFSET_ROUNDING_STEP_MS: i64 = 500;
 
-/// How much a busy server may add to the time of a handshake, in ms.
-const HANDSHAKE_DELAY_UNDER_LOAD_MS: f64 = 8.0;
+/// How much a busy server may add to the time of a handshake, in ms. The process that reads the clock has to wait for
+/// a processor, which may take several time slices.
+const HANDSHAKE_DELAY_UNDER_LOAD_MS: f64 = 25.0;
 
 /// Chooses between a handshake of just now and the kernel's minimum. The minimum is steadier, but never rises, so the
 /// handshake counts if it is clearly slower.
@@ -92,9 +93,9 @@ mod tests {
 
     #[test]
     fn a_handshake_counts_only_if_the_route_has_changed() {
-        let chosen = [(400.0, 20.0), (20.0, 400.0), (6.0, 0.1), (110.0, 100.0)]
+        let chosen = [(400.0, 20.0), (20.0, 400.0), (6.0, 0.1), (110.0, 100.0), (34.0, 20.0), (50.0, 20.0)]
             .map(|(handshake, minimum)| steadier_round_trip_ms(Some(handshake), Some(minimum)));
-        assert_eq!(chosen, [400.0, 20.0, 0.1, 100.0].map(Some));
+        assert_eq!(chosen, [400.0, 20.0, 0.1, 100.0, 20.0, 50.0].map(Some));
         assert_eq!([steadier_round_trip_ms(None, Some(3.0)), steadier_round_trip_ms(Some(3.0), None)], [Some(3.0); 2]);
     }
 
