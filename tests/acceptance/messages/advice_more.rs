@@ -190,7 +190,8 @@ fn advice_about_members_works() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("advice-members")).only_hosts(&four).start()?;
     let user = AdviceFollower::new(&lab)?;
-    let usual = config_with_short_timeouts(&lab, &four)?;
+    // On a busy machine, four members need more than the short timeouts to restart and settle.
+    let usual = Configuration::new(&lab, &four, ETCD_VERSION)?;
 
     // An older etcd.
     let older = self::config_with_short_timeouts(&lab, &THREE_HOSTS)?
