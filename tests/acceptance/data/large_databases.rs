@@ -1,6 +1,6 @@
 //! The comparison of databases that are too large to hash at once. A slow disk makes 16 MB behave like a gigabyte.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use etcd_lab::{Lab, LabSpec};
 
 use super::differing_data::corrupt_database_value;
@@ -166,11 +166,15 @@ fn a_comparison_that_compactions_spoil_says_so() -> Result<()> {
     run_on(&lab, "a1", "systemd-run --quiet sh /root/compact")?;
     // The round trips leave time for a compaction between the hashes.
     lab.set_all_link_delays(etcd_lab::Delay::ms(150.0))?;
-    terraform.write_file("snapshot.tf", &snapshot_hcl("path = \"saved.db\""))?;
-    terraform
-        .run_with_codes("apply", &["-refresh=false"])?
-        .expect_warning(NOT_COMPARED, &["a compaction intervened"])
-        .map(drop)
+    // A reading succeeds if it falls between two compactions, or on the revision of a lock.
+    for attempt in 1..=5 {
+        terraform.write_file("snapshot.tf", &snapshot_hcl(&format!("path = \"saved-{attempt}.db\"")))?;
+        let applied = terraform.run_with_codes("apply", &["-refresh=false"])?.expect_success()?;
+        if applied.warning_codes.contains(NOT_COMPARED) {
+            return applied.expect_warning(NOT_COMPARED, &["a compaction intervened"]).map(drop);
+        }
+    }
+    bail!("no apply has warned")
 }
 
 #[test]
