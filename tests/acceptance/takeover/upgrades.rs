@@ -376,6 +376,12 @@ fn check_prefix_and_timer_work(lab: &Lab, terraform: &Terraform, text: &str) -> 
     ensure!(run_etcdctl(lab, "a1", "get --prefix /app/config/")? == "/app/config/motd\nchanged");
 
     move_leader_to(lab, &HOSTS, "a1")?;
+    // If a1 was the first leader, it may have returned the leadership once already, and would pause for five minutes.
+    run_on(
+        lab,
+        "a1",
+        "cd /run; rm -f terraform-provider-etcd.leader-main.pause terraform-provider-etcd.leader-main.next",
+    )?;
     eventually("the timer returns the leader", || Ok(leader_host(lab, &HOSTS)? == "b1"))
 }
 
