@@ -5,7 +5,9 @@ use etcd_lab::{HostSpec, Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
 use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
-use crate::harness::observe::{assert_one_cluster, eventually, member_start_times, run_etcdctl, run_on};
+use crate::harness::observe::{
+    assert_one_cluster, eventually, member_start_times, move_leader_to, run_etcdctl, run_on,
+};
 use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "a3"];
@@ -67,6 +69,8 @@ fn a_quorum_of_members_on_lost_addresses_restarts_in_turns() -> Result<()> {
     // The kernel ends stale connections, by default after 15 minutes. The moved members then talk to a1 over their own.
     HOSTS.iter().try_for_each(|host| run_on(&lab, host, "echo 4 >/proc/sys/net/ipv4/tcp_retries2").map(drop))?;
     move_hosts(&lab, &moves)?;
+    // They can't reach each other, so as a leader one of them would strand the other.
+    move_leader_to(&lab, &HOSTS, "a1")?;
     eventually("the quorum is back", || Ok(HOSTS.iter().all(|host| run_etcdctl(&lab, host, "put k v").is_ok())))?;
     apply_moves(&fixture, &moves, &[])
 }
