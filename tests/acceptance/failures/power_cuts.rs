@@ -160,7 +160,10 @@ fn an_apply_repairs_empty_and_truncated_files() -> Result<()> {
         ("-s 0 pki/*.key", false),
         ("-s 100 /etc/etcd-links/main/*key", false),
         ("-s 200 etcd.yaml guard pki/* /usr/local/lib/etcd/*/etcd*", false),
-        ("-s 0 etcd.yaml guard hosts object pki/* /etc/etcd-links/main/* /etc/systemd/system/etcd-*.*", false),
+        (
+            "-s 0 etcd.yaml guard hosts object pki/* /etc/etcd-links/main/* $(find /etc/systemd/system/etcd-*.* -prune -type f)",
+            false,
+        ),
     ];
     for (damage, refuses) in rounds {
         for host in HOSTS {
