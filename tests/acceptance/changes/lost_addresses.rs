@@ -69,7 +69,7 @@ fn a_quorum_of_members_on_lost_addresses_restarts_in_turns() -> Result<()> {
     // The kernel ends stale connections, by default after 15 minutes. The moved members then talk to a1 over their own.
     HOSTS.iter().try_for_each(|host| run_on(&lab, host, "echo 4 >/proc/sys/net/ipv4/tcp_retries2").map(drop))?;
     move_hosts(&lab, &moves)?;
-    // They can't reach each other, so as a leader one of them would strand the other.
+    // The two moved members can't reach each other. If one of them led, the other would have no leader.
     move_leader_to(&lab, &HOSTS, "a1")?;
     eventually("the quorum is back", || Ok(HOSTS.iter().all(|host| run_etcdctl(&lab, host, "put k v").is_ok())))?;
     apply_moves(&fixture, &moves, &[])

@@ -166,7 +166,7 @@ fn a_comparison_that_compactions_spoil_says_so() -> Result<()> {
     run_on(&lab, "a1", "systemd-run --quiet sh /root/compact")?;
     // The round trips leave time for a compaction between the hashes.
     lab.set_all_link_delays(etcd_lab::Delay::ms(150.0))?;
-    // A reading succeeds if it falls between two compactions, or on the revision of a lock.
+    // An apply doesn't warn if it happens to read all hashes between two compactions, or at the revision of a lock.
     for attempt in 1..=5 {
         terraform.write_file("snapshot.tf", &snapshot_hcl(&format!("path = \"saved-{attempt}.db\"")))?;
         let applied = terraform.run_with_codes("apply", &["-refresh=false"])?.expect_success()?;
