@@ -7,7 +7,7 @@ use std::path::Path;
 use super::agents::{admits_agent, server_attribute};
 use super::*;
 use crate::harness::observe::run_on;
-use crate::takeover::upgrades::{restore_server_files, save_server_files};
+use crate::takeover::fixtures::{restore_server_files, save_server_files};
 
 const HOSTS: [&str; 2] = ["a1", "a2"];
 

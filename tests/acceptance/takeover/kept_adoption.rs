@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
 
+use super::fixtures::{
+    configure_from_fixture, fixture_dir, restore_server_files, save_server_files, save_state_fixture,
+};
 use super::installers::{ADOPTION_DROP_IN, assert_old_unit_stays_off};
 use super::plain::{HOSTS, PlainSetup, adoption_config, assert_adopted, create_plain_cluster, import_blocks};
-use super::upgrades::{
-    configure_from_fixture, fixture_dir, restore_server_files, save_server_files, save_state_fixture, stored_attributes,
-};
+use super::upgrades::stored_attributes;
 use crate::disasters::lost_quorum::recovery_hcl;
 use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
 use crate::harness::observe::{

@@ -3,6 +3,7 @@
 mod adopted_options;
 pub(crate) mod adoption;
 mod failed_adoption;
+pub(crate) mod fixtures;
 mod http_listener;
 mod installers;
 mod kept_adoption;
@@ -13,4 +14,4 @@ pub(crate) mod plain;
 pub(crate) mod plain_faults;
 mod query;
 mod undo;
-pub(crate) mod upgrades;
+mod upgrades;

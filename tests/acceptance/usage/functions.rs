@@ -9,7 +9,7 @@ use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
 use crate::harness::observe::{eventually, run_on};
 use crate::harness::terraform::{TERRAFORM_VERSIONS, Terraform};
 use crate::lab_prefix;
-use crate::takeover::upgrades::restore_server_files;
+use crate::takeover::fixtures::restore_server_files;
 
 const SERVERS_HCL: &str = r#"
 terraform {

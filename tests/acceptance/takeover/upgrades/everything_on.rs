@@ -8,8 +8,7 @@ use etcd_lab::{Lab, LabSpec};
 use serde_json::Value;
 
 use super::{
-    ETCD_CONTENTS_HCL, HOSTS, PREFIX_AND_PASSWORD_HCL, STATEFUL_BLOCKS_HCL, fixture_dir, kept_servers,
-    keys_and_auth_revision, save_state_fixture,
+    ETCD_CONTENTS_HCL, HOSTS, PREFIX_AND_PASSWORD_HCL, STATEFUL_BLOCKS_HCL, kept_servers, keys_and_auth_revision,
 };
 use crate::disasters::bucket::take_and_copy_snapshot;
 use crate::disasters::rollback::rollback_hcl;
@@ -24,6 +23,7 @@ use crate::harness::unpacked_packages::install_package;
 use crate::harness::writer::Writer;
 use crate::lab_prefix;
 use crate::networks::outbound::{outbound_only_host, relay_host};
+use crate::takeover::fixtures::{fixture_dir, save_state_fixture};
 
 const HOME: &str = "b1";
 const SNAPSHOT_DIR: &str = "var/lib/etcd-snapshots/main";

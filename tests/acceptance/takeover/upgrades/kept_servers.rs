@@ -7,9 +7,9 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use etcd_lab::Lab;
 
-use super::restore_server_files;
 use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
 use crate::harness::observe::run_on;
+use crate::takeover::fixtures::restore_server_files;
 
 /// Prints the type, mode, user, group and path of each file, and the target of a link.
 const LIST_FILES: &str = r"find /etc /var/lib /usr/local/bin -path '/var/lib/etcd*/main/member' -prune -o -path /var/lib/systemd -prune -o \
