@@ -6,6 +6,8 @@ use terraform_provider_etcd::provider::provider;
 use crate::client::{client_for, summaries};
 use crate::durations::{blocks, minimal_config_with, validation_diagnostics};
 
+const INCOMPLETE: &str = "cluster-argument-incomplete";
+
 /// Each block with a `cluster`, and what its refusal of a k3s cluster names. `None` if it works with one.
 const BLOCKS: &[(&str, Option<&str>)] = &[
     ("etcd_auth", Some("kubeconfig")),
@@ -44,9 +46,15 @@ async fn every_block_works_with_a_k3s_cluster_or_refuses_it() {
         let of_embedded = said(&config).await;
         assert_eq!(of_embedded.contains("k3s-cluster-unsupported"), alternative.is_some(), "{name}: {of_embedded}");
         assert!(of_embedded.contains(alternative.unwrap_or_default()), "{name}: {of_embedded}");
+        assert!(!of_embedded.contains(INCOMPLETE), "{name}: {of_embedded}");
         assert!(!said(&with(&["cluster", "name"])).await.contains("k3s-cluster-"), "{name}");
         if !name.starts_with("etcd_k3s_") {
             let mut cluster = config.entry("cluster").clone();
+            // Terraform validates first with unknown attributes, and an error there would hide the plan's refusal.
+            cluster.set_entry("datastore", Value::Unknown);
+            config.set_entry("cluster", cluster.clone());
+            assert!(!said(&config).await.contains(INCOMPLETE), "{name}");
+
             cluster.set_entry("datastore", Value::object([("ca_file", Value::Null)]));
             config.set_entry("cluster", cluster);
             let of_external = said(&config).await;
@@ -54,6 +62,7 @@ async fn every_block_works_with_a_k3s_cluster_or_refuses_it() {
                 of_external.contains("k3s-cluster-has-datastore") && !of_external.contains("unsupported"),
                 "{name}: {of_external}"
             );
+            assert_eq!(of_external.contains(INCOMPLETE), ["etcd_member", "etcd_snapshot"].contains(name), "{name}");
         }
     }
 }

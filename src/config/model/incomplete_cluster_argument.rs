@@ -1,5 +1,6 @@
 //! Refuses a `cluster` argument that lacks an attribute without which a block would put data in the wrong place.
 
+use super::k3s::{has_embedded_etcd, is_k3s_cluster};
 use crate::config::field::Field;
 use crate::config::refusals;
 use crate::config::schema::member::MEMBER;
@@ -9,6 +10,10 @@ use crate::plugin::value::Value;
 pub fn check(config: &Value, needed: &[Field<String>]) -> Option<Diagnostic> {
     let cluster = config.get(MEMBER.cluster());
     cluster.as_map()?;
+    // k3s with its embedded etcd has no such attributes to copy, and `k3s::support` refuses it with better advice.
+    if is_k3s_cluster(cluster) && has_embedded_etcd(cluster) != Some(false) {
+        return None;
+    }
     let missing = needed.iter().filter(|field| cluster.get(**field).is_null()).map(|field| format!("`{field}`"));
     let missing = Vec::from_iter(missing).join(" and ");
     (!missing.is_empty()).then(|| refusals::cluster_argument_incomplete(&missing))
