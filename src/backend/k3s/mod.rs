@@ -21,6 +21,8 @@ const DELETE_DATA_FUNCTIONS: ShellFragment =
     ShellFragment::functions(include_str!("delete_data.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 const DECLARED_FILES_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("declared_files.sh"), &[]);
 const DELETE_CREDENTIALS_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("credentials.sh"), &[]);
+const POD_NETWORK_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("pod_network.sh"), &[PRIVILEGE_FUNCTIONS]);
 const REMOVE_K3S_FUNCTIONS: ShellFragment = ShellFragment::functions(
     include_str!("remove.sh"),
     &[
@@ -31,6 +33,7 @@ const REMOVE_K3S_FUNCTIONS: ShellFragment = ShellFragment::functions(
         DELETE_CREDENTIALS_FUNCTIONS,
         DELETE_DATA_FUNCTIONS,
         DECLARED_FILES_FUNCTIONS,
+        POD_NETWORK_FUNCTIONS,
     ],
 );
 const BINARY_INFO_FUNCTIONS: ShellFragment =
@@ -45,6 +48,7 @@ fn warn_of_undeleted_data(connections: &Connections, server: &str, output: &Scri
     let warnings = [
         paths("stays").map(|paths| warnings::k3s_data_not_deleted(server, paths)),
         paths("own-ca").map(|paths| warnings::k3s_own_ca_kept(server, paths)),
+        paths("rules-left").map(|errors| warnings::k3s_rules_not_deleted(server, errors)),
         paths("file-kept").map(|paths| warnings::k3s_file_kept(server, paths)),
         paths("file-aside").map(|paths| warnings::k3s_file_moved_aside(server, paths)),
     ];

@@ -1,4 +1,4 @@
-# Needs host/mounts.sh, installed.sh, move_aside.sh, credentials.sh, declared_files.sh and delete_data.sh.
+# Needs host/mounts.sh, installed.sh, move_aside.sh, credentials.sh, declared_files.sh, delete_data.sh and pod_network.sh.
 # pids_of: turns paths below /proc into process IDs.
 pids_of() { sed -n 's|^/proc/\([0-9][0-9]*\)/.*|\1|p'; }
 # first_processes: the first process of each container. Its parent is a shim, and so in no container. A pause process is left out: it holds the
@@ -134,7 +134,7 @@ put_k3s_aside() (
   rmdir agent/etc agent server "$top" 2>/dev/null || true
   if [ -n "$asides" ]; then tell kept "${asides# }"; fi
 )
-# remove_k3s CLUSTER STAMP MODE LIVES_ON: takes k3s off the server: unit, configuration, what was installed, interfaces and mounts of its pods. Its data
+# remove_k3s CLUSTER STAMP MODE LIVES_ON: takes k3s off the server: unit, configuration, what was installed, network and mounts of its pods. Its data
 # is renamed (MODE keep_data) or deleted (delete_data). Answers `kept`. Safe to repeat. Where a volume is mounted still below what is to be deleted it
 # answers `mounted`, and the script ends: k3s is stopped then, and all its files are there. If LIVES_ON is `yes`, other servers keep the
 # cluster, and its credentials are not kept.
@@ -142,7 +142,7 @@ remove_k3s() {
   etc=/etc/etcd-k3s/$1
   stop_k3s "$3"
   unmount_pods
-  doomed="/run/k3s /var/lib/cni"
+  doomed="/run/k3s /run/flannel /var/lib/cni"
   if [ "$3" = delete_data ]; then doomed="$doomed /var/lib/rancher/k3s /var/lib/kubelet"; fi
   # shellcheck disable=SC2086 # a list
   if ! nothing_mounted_below $doomed; then exit 0; fi
@@ -150,9 +150,7 @@ remove_k3s() {
     unit_remove k3s.service
     services_reload
   fi
-  for link in cni0 flannel.1 flannel-wg flannel-v6.1 flannel-wg-v6 kube-ipvs0; do
-    ip link delete "$link" 2>/dev/null || true
-  done
+  delete_pod_network
   remove_files /etc/rancher/k3s/config.yaml.d/50-etcd-k3s.yaml /etc/rancher/k3s/config.yaml.d/51-etcd-k3s-start.yaml /etc/rancher/k3s/etcd-k3s.token \
     /etc/rancher/k3s/config.yaml.d/52-etcd-k3s-flannel.yaml /etc/rancher/k3s/etcd-k3s.agent-token.* /etc/rancher/k3s/k3s.yaml /etc/rancher/node/password
   for record in "$etc"/file.*; do
@@ -169,7 +167,7 @@ remove_k3s() {
   done
   rmdir /usr/local/lib/etcd-k3s /opt/terraform-etcd-k3s 2>/dev/null || true
   remove_files /etc/cni/net.d/10-flannel.conflist
-  delete_trees /run/k3s /var/lib/cni
+  delete_trees /run/k3s /run/flannel /var/lib/cni
   if [ "$3" = delete_data ]; then
     if [ -n "$(mounts at /var/lib/kubelet)" ]; then delete_trees /var/lib/kubelet; else delete_k3s_data /var/lib/kubelet; fi
     delete_k3s_data /var/lib/rancher/k3s

@@ -75,6 +75,15 @@ pub(crate) fn k3s_data_not_deleted(server: &str, paths: Vec<String>) -> Diagnost
     Diagnostic::warning("k3s-data-not-deleted", format!("Data behind a link on {server} was not deleted"), detail)
 }
 
+pub(crate) fn k3s_rules_not_deleted(server: &str, errors: Vec<String>) -> Diagnostic {
+    let detail = format!(
+        "k3s is removed, but its iptables rules could not be deleted:\n\n  {}\n\nHost ports and Services may still lead to pods that are gone. \
+         Reboot the server to delete the rules.",
+        errors.join("\n  ")
+    );
+    Diagnostic::warning("k3s-rules-not-deleted", format!("The iptables rules of k3s stay on server {server}"), detail)
+}
+
 pub(crate) fn k3s_own_ca_kept(server: &str, paths: Vec<String>) -> Diagnostic {
     let detail = format!(
         "The server has left a cluster that lives on, so the token and the keys that k3s made there are deleted. These files of your own \
