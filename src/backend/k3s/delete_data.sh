@@ -5,7 +5,7 @@ entries_of_k3s() {
   case ${1#/var/lib/rancher/} in
     k3s) patterns='agent data storage server' ;;
     k3s/agent) patterns='containerd etc images pod-manifests client-*.crt client-*.key serving-*.crt serving-*.key server-ca.crt kube*.kubeconfig k3s*.kubeconfig' ;;
-    k3s/server) patterns='agent-token node-token token cred etc kine.sock manifests static tls db.removed-* db' ;;
+    k3s/server) patterns='agent-token node-token token cred etc kine.sock manifests static tls tls-[0-9]* db.removed-* db' ;;
     k3s/server/db) patterns='etcd-old-* etcd-tmp etcd.removed-* reset-flag snapshots state.db* etcd' ;;
     k3s/server/db/etcd) patterns='config name member tombstone' ;;
     *) patterns= ;;

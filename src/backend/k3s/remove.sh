@@ -110,7 +110,7 @@ put_k3s_aside() (
   if [ -s agent/images/.cache.json ]; then write_text "$top/agent/images/.cache.json" '{}'; fi
   set --
   for own in data agent/containerd agent/*.crt agent/*.key agent/*.kubeconfig agent/etc/*-load-balancer.json server/node-token server/agent-token \
-    server/etc server/tls server/cred server/db.removed-* server/token server/db; do
+    server/etc server/tls server/tls-[0-9]* server/cred server/db.removed-* server/token server/db; do
     if [ -d "$own" ] && chooses_disk "$top/$own"; then set -- "$@" "$own"/*; else set -- "$@" "$own"; fi
   done
   for own in "$@"; do
