@@ -19,6 +19,10 @@ if [ -n "$loose" ]; then
   exit 78
 fi
 db=/var/lib/rancher/k3s/server/db
+# database_knows FILE: whether the database has held the key that k3s names after the token in this file (pkg/cluster/encrypt.go).
+database_knows() {
+  grep -qsF "/bootstrap/$(sed 's/^K10[^:]*::[^:]*://' "$1" | tr -d '\r\n' | sha256sum | cut -c 1-12)" "$db/etcd/member/snap/db"
+}
 rm -f "$start"
 if [ -f "$here/external" ]; then
   sha256sum 2>/dev/null <"$(datastore_authority)" >"$here/trusts" || true
@@ -28,6 +32,12 @@ elif [ -e "$db/etcd/tombstone" ]; then
   exit 78
 elif has_log "$db/etcd"; then
   remove_files "$here/founding-permit" "$here/joining-permit"
+  # k3s checks its token against its own database, which may have missed a rotation. With the former token it catches up and exits. Its next start
+  # finds the new one.
+  if [ -s "$here/former-token" ] && ! database_knows /etc/rancher/k3s/etcd-k3s.token && database_knows "$here/former-token"; then
+    echo "k3s starts with its former token, since its database has missed the rotation." >&2
+    (umask 077; echo "token-file: $here/former-token" >"$start")
+  fi
 elif rm "$here/founding-permit" 2>/dev/null; then
   sync_names "$here/founding-permit"
   (umask 077; echo 'cluster-init: true' >"$start")
