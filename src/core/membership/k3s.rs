@@ -103,7 +103,7 @@ pub enum K3sStartRefusal {
     /// The server lacks something that address translation needs. The text is the message.
     #[strum(serialize = "k3s-no-address-translation")]
     MissingNatRequirement(String),
-    /// A default of the provider would override this option of the server's own configuration.
+    /// The provider plans with another value than this option of the server's own configuration has.
     #[strum(serialize = "k3s-option-overridden")]
     OwnOptionOverridden { own: Box<own_options::OwnOption>, default: String },
     /// The server's member was removed from the cluster, and no other server holds data.
@@ -153,7 +153,7 @@ impl fmt::Display for K3sStartRefusal {
             Self::MissingNatRequirement(description) => f.write_str(description),
             Self::OwnOptionOverridden { own, default } => write!(
                 f,
-                "sets {name} to {value:?} in {file}, which the provider's default {default:?} would override. k3s was not started. To keep your value, \
+                "sets {name} to {value:?} in {file}, but the provider plans with {default:?} for all servers. k3s was not started. To keep your value, \
                  put it into `config` of all etcd_k3s_servers:\n\n  {name:?} = {value:?}\n\nTo use the default, as the cluster's other servers may \
                  already do, remove the option from that file. Then apply again",
                 file = own.file,

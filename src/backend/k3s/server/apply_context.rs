@@ -26,6 +26,7 @@ use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::members::survey::{QUERY_TIMEOUT, Survey};
 use crate::fleet::servers::clock_skew::SevereClockSkew;
 use crate::fleet::servers::connections::{ConnectionError, Connections};
+use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Host, Secret, manual_commands};
 
 /// The inputs of one create or update of a k3s server.
@@ -172,6 +173,17 @@ impl K3sServerApplyContext<'_> {
             members_down: Vec::new(),
             reconcile_error_code: None,
         }
+    }
+
+    /// Observes k3s on each other server that is reachable and has it installed.
+    pub(super) async fn observe_other_installations(&self) -> Vec<ObservedK3sInstallation> {
+        let servers = &self.server.cluster.servers;
+        let mut installations = run_on_each_server(self.connections, servers, QUERY_TIMEOUT * 3, |_, host| async move {
+            install::observe_installation(&host, self.server, "").await
+        })
+        .await;
+        installations.remove(&self.server.server);
+        installations.into_values().flatten().filter(|observed| !observed.was_never_installed()).collect()
     }
 
     /// Returns the other members that are down.

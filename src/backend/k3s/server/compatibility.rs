@@ -8,6 +8,7 @@ use super::errors::K3sApplyError;
 use super::install::{self, ObservedK3sInstallation};
 use super::own_options;
 use crate::backend::k3s::server_queries::{KubernetesNodeObject, delete_node_object, query_versions_and_tokens};
+use crate::core::membership::k3s::own_options::OwnOption;
 use crate::core::membership::k3s::start_requirements::{StartRequirement, requirements_to_check};
 use crate::core::membership::k3s::tokens;
 use crate::core::membership::k3s::versions::{VersionRefusal, first_server_with_incompatible_version};
@@ -43,7 +44,7 @@ fn first_missing(output: &ScriptOutput, requirements: &[StartRequirement]) -> Op
 
 impl K3sServerApplyContext<'_> {
     /// Refuses a server that lacks something that its k3s options need: the encryption key file, the flannel interface,
-    /// WireGuard or its port. Also refuses a first start that would override the server's own options.
+    /// WireGuard or its port. Also refuses a first start with own options that differ from the planned ones.
     pub(super) async fn check_start_requirements(
         &self,
         host: &Host,
@@ -51,11 +52,8 @@ impl K3sServerApplyContext<'_> {
     ) -> Result<(), K3sApplyError> {
         let installed = observed.config_file_contents.as_deref();
         let server = self.server.server.clone();
-        if installed.is_none()
-            && let Some(refusal) =
-                own_options::refusal_before_first_start(self.server, self.rendered_k3s_config, &observed.own_options)
-        {
-            return Err(K3sApplyError::Refused { server, refusal });
+        if installed.is_none() {
+            self.check_own_options(&observed.own_options).await?;
         }
 
         // With an external datastore, the token file is the sign that k3s has run.
@@ -103,6 +101,21 @@ impl K3sServerApplyContext<'_> {
             self.check_all_can_use_wireguard(&requirements).await?;
         }
         Ok(())
+    }
+
+    /// Asks the other servers only if this one's own options would be refused without them.
+    async fn check_own_options(&self, own: &[OwnOption]) -> Result<(), K3sApplyError> {
+        let refusal_beside = |in_cluster: &[OwnOption]| {
+            own_options::refusal_before_first_start(self.server, self.rendered_k3s_config, own, in_cluster)
+        };
+        if refusal_beside(&[]).is_none() {
+            return Ok(());
+        }
+        let others = self.observe_other_installations().await;
+        match refusal_beside(&Vec::from_iter(others.into_iter().flat_map(|other| other.own_options))) {
+            Some(refusal) => Err(K3sApplyError::Refused { server: self.server.server.clone(), refusal }),
+            None => Ok(()),
+        }
     }
 
     /// Refuses a switch from VXLAN if any server lacks one of these requirements. If only some servers switched, their

@@ -2,17 +2,20 @@
 
 use super::config_files::{CONFIG_FILE, K3sServerModel, parse_options};
 use crate::core::membership::k3s::K3sStartRefusal;
-use crate::core::membership::k3s::own_options::{OPTIONS_WITH_DEFAULTS, OwnOption, refusal_for_overridden_option};
+use crate::core::membership::k3s::cluster_wide_options::IMMUTABLE_OPTIONS;
+use crate::core::membership::k3s::own_options::{FirstStart, OPTIONS_WITH_DEFAULTS, OwnOption};
 use crate::host::{Script, ScriptOutput, ShellFragment};
 
 /// The option that replaces flannel's configuration, and with it the port of WireGuard.
 const FLANNEL_CONF_OPTION: &str = "flannel-conf";
 const OBSERVE_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("own_options.sh"), &[]);
 
+fn observed_names() -> impl Iterator<Item = &'static str> {
+    OPTIONS_WITH_DEFAULTS.into_iter().chain(IMMUTABLE_OPTIONS).chain([FLANNEL_CONF_OPTION])
+}
+
 pub(super) fn add_observe_steps(script: Script) -> Script {
-    script
-        .set("option_names", format!("{}|{FLANNEL_CONF_OPTION}", OPTIONS_WITH_DEFAULTS.join("|")))
-        .include(OBSERVE_SCRIPT)
+    script.set("option_names", Vec::from_iter(observed_names()).join("|")).include(OBSERVE_SCRIPT)
 }
 
 /// Parses each line by itself, since k3s accepts an option twice in one file.
@@ -24,8 +27,7 @@ pub(super) fn parse(output: &ScriptOutput) -> Vec<OwnOption> {
         options.map(|(name, values)| OwnOption { file: file.to_owned(), name, value: as_k3s_reads(values.join(",")) })
     });
     // The line may have more options, and a value may be on the next one.
-    let is_wanted = |name: &str| OPTIONS_WITH_DEFAULTS.contains(&name) || name == FLANNEL_CONF_OPTION;
-    options.filter(|own| is_wanted(&own.name) && own.value != "null").collect()
+    options.filter(|own| observed_names().any(|name| name == own.name) && own.value != "null").collect()
 }
 
 /// k3s reads YAML 1.1, which has more words for a boolean.
@@ -41,10 +43,11 @@ pub(super) fn refusal_before_first_start(
     server: &K3sServerModel,
     configuration: &str,
     own_options: &[OwnOption],
+    own_options_in_cluster: &[OwnOption],
 ) -> Option<K3sStartRefusal> {
-    let mut defaults = parse_options(configuration);
-    defaults.retain(|name, _| !is_in_config(server, name));
-    refusal_for_overridden_option(own_options, CONFIG_FILE, &defaults)
+    let own_options = &Vec::from_iter(own_options.iter().filter(|own| !is_in_config(server, &own.name)).cloned());
+    let managed_options = &parse_options(configuration);
+    FirstStart { own_options, managed_file: CONFIG_FILE, managed_options, own_options_in_cluster }.refusal()
 }
 
 pub(super) fn has_own_flannel_conf(server: &K3sServerModel, own_options: &[OwnOption]) -> bool {

@@ -16,9 +16,9 @@ pub(crate) fn k3s_dual_stack(option: &str) -> Diagnostic {
 
 pub(crate) fn k3s_fixed_option_changed(server: &str, difference: &OptionDifference) -> Diagnostic {
     let detail = format!(
-        "On server {server}, {difference}, the value that the cluster was created with. The addresses of pods and services, names and tokens \
-         depend on this option, and a restart does not change them. Set the previous value again. A different value needs a new cluster, \
-         on different servers."
+        "On server {server}, {difference}, which follows from the `config` of the last apply. The addresses of pods and services, names and \
+         tokens depend on this option, and a restart does not change them. Undo this change of `config`. If the server's own config.yaml sets \
+         the option, leave it there. A different value needs a new cluster, on different servers."
     );
     let summary = format!("{} of a k3s cluster can't be changed", difference.option);
     Diagnostic::refusal("k3s-fixed-option-changed", summary, detail)

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 /// The options that can't change after the bootstrap, because the addresses and names of services, pods and tokens
 /// follow from them.
-const IMMUTABLE_OPTIONS: [&str; 4] = ["cluster-cidr", "service-cidr", "cluster-dns", "cluster-domain"];
+pub const IMMUTABLE_OPTIONS: [&str; 4] = ["cluster-cidr", "service-cidr", "cluster-dns", "cluster-domain"];
 /// The option `disable`, and the only one of its values that k3s compares between servers.
 const CLUSTER_WIDE_DISABLE_ENTRY: (&str, &str) = ("disable", "servicelb");
 /// The shared options whose value is true or false.

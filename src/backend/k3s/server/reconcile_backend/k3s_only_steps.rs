@@ -44,15 +44,6 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
     }
 
     async fn observe_other_servers(&self) -> Vec<OtherServerState> {
-        let server = self.context.server;
-        let mut installations = run_on_each_server(
-            self.context.connections,
-            &server.cluster.servers,
-            QUERY_TIMEOUT * 3,
-            |_, host| async move { install::observe_installation(&host, server, "").await },
-        )
-        .await;
-        installations.remove(self.server_name());
         let to_state =
             |observed: ObservedK3sInstallation| match (observed.is_running(), observed.expired_certificates.is_empty())
             {
@@ -60,7 +51,7 @@ impl member::k3s::K3sClusterServers for K3sServerBackend<'_, '_> {
                 (true, false) => OtherServerState::CertificatesExpired,
                 (true, true) => OtherServerState::Running,
             };
-        installations.into_values().flatten().filter(|observed| !observed.was_never_installed()).map(to_state).collect()
+        self.context.observe_other_installations().await.into_iter().map(to_state).collect()
     }
 
     async fn dial_ports(&self, servers: &BTreeSet<String>) -> Vec<PortDial> {
