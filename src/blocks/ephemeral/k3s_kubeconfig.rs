@@ -56,6 +56,10 @@ impl EphemeralK3sKubeconfig {
         let Some(server) = cluster.servers.get(name) else {
             return Err(read_error("The cluster's `servers` has no server of this name. Set `server` to one of the keys of the cluster's `servers`.".to_owned()));
         };
+        if server.outbound_only == Some(true) {
+            let detail = "An `outbound_only` server runs no API server. Set `server` to another one.";
+            return Err(read_error(detail.to_owned()).with_default_code(Some("kubeconfig-missing")));
+        }
 
         let host = self
             .connections

@@ -161,7 +161,8 @@ attributes! {
         service: String [computed],
         /// The version of k3s that is running.
         running_version: String [computed],
-        /// The kubeconfig that gives `kubectl` administrator access through this server.
+        /// The kubeconfig that gives `kubectl` administrator access through this server. Null on an `outbound_only`
+        /// server, which runs no API server.
         kubeconfig: String [computed, use_state_for_unknown, sensitive],
         /// The token for joining as a server. Whoever has it can read the CA keys and all secrets, and control the
         /// whole cluster. Give agents `agent_join_token` instead. Null if the cluster uses `token_wo`.

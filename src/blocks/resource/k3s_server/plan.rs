@@ -69,7 +69,9 @@ pub(super) fn plan_computed_attributes(prior: &Value, mut planned: Value) -> (Va
 
     // A replaced cluster has new CAs.
     let same_cluster = prior.get(K3S_SERVER.cluster().id()) == planned.get(K3S_SERVER.cluster().id());
-    if planned.get(K3S_SERVER.kubeconfig()).is_null()
+    if is_outbound_only(&planned) {
+        planned.set(K3S_SERVER.kubeconfig(), Value::Null);
+    } else if planned.get(K3S_SERVER.kubeconfig()).is_null()
         || !same_cluster
         || kubernetes_api_address(prior) != kubernetes_api_address(&planned)
     {
@@ -114,6 +116,11 @@ fn plan_binary(prior: &Value, planned: &mut Value, decoded: Option<&DecodedK3sSe
 fn own_server_entry(block: &Value) -> &Value {
     let name = block.known(K3S_SERVER.server()).unwrap_or_default();
     block.get(K3S_SERVER.cluster().servers()).entry(name)
+}
+
+/// Such a server runs no API server, and its kubeconfig works only on the server itself.
+pub(super) fn is_outbound_only(block: &Value) -> bool {
+    own_server_entry(block).known(SERVER.outbound_only()) == Some(true)
 }
 
 /// The address of this server in its `url` and `kubeconfig`: the public address, or the private one if it has none.

@@ -1,6 +1,6 @@
 //! Builds the state of a k3s server.
 
-use super::{DecodedK3sServer, agent_join_token};
+use super::{DecodedK3sServer, agent_join_token, plan};
 use crate::backend::k3s::server::apply_context::K3sServerApplyOutcome;
 use crate::backend::k3s::server::install::ObservedK3sInstallation;
 use crate::config::model::k3s::KUBERNETES_API_PORT;
@@ -23,7 +23,9 @@ pub(super) fn write_observed_attributes(
         _ => ServiceState::Stopped,
     };
     service.set_as_service_attribute_of(state);
-    if let Some(kubeconfig) = &installation.kubeconfig {
+    if plan::is_outbound_only(state) {
+        state.set(K3S_SERVER.kubeconfig(), Value::Null);
+    } else if let Some(kubeconfig) = &installation.kubeconfig {
         let local_url = format!("https://127.0.0.1:{KUBERNETES_API_PORT}");
         state.set(K3S_SERVER.kubeconfig(), kubeconfig.expose().replace(&local_url, &decoded.api_url));
     }
