@@ -13,6 +13,7 @@ pub mod certificate_renewal;
 pub mod cluster_wide_options;
 pub mod data_ownership;
 pub mod declared_files;
+pub mod exit_cause;
 pub mod flannel;
 pub mod join_ports;
 pub mod member_addresses;
@@ -401,8 +402,8 @@ pub enum K3sChangeRefusal {
     )]
     SplitBrain,
     #[error(
-        "another server was added as a learner (it has no vote yet), and does not respond. etcd allows only one learner at a time. Repair that server, \
-         or remove it from the configuration"
+        "another server was added as a learner (it has no vote yet), and does not respond. etcd allows only one learner at a time. k3s removes a learner \
+         after five minutes without progress, so apply again then. If that server can't join, remove it from the configuration"
     )]
     UnresponsiveLearner,
     /// The server is to be restarted, but the member list has its name at a different address.

@@ -2,6 +2,7 @@
 
 use crate::core::membership::k3s::K3sStartRefusal;
 use crate::core::membership::k3s::cluster_wide_options::OptionDifference;
+use crate::core::membership::k3s::exit_cause::ExitCause;
 use crate::core::membership::k3s::start_requirements::StartRequirement;
 use crate::core::membership::k3s::tokens::TokenMismatch;
 use crate::core::membership::k3s::versions::VersionRefusal;
@@ -94,13 +95,14 @@ pub(crate) enum K3sApplyError {
     #[error("server {server} was not changed: {source}{}", .source.longer_timeout_advice())]
     ClusterTurnNotAcquired { server: String, source: ClusterTurnError },
     /// The service failed, or did not become ready.
-    #[error("k3s on server {server} {failure_description}. The last lines of its log:\n{log_tail}")]
+    #[error("k3s on server {server} {failure_description}. Its log says:\n{log_tail}")]
     ServiceNotReady {
         server: String,
         /// How k3s failed, as the end of a sentence.
         failure_description: String,
         /// The last lines of k3s' log.
         log_tail: String,
+        cause: Option<ExitCause>,
     },
     /// The cluster's etcd did not carry out a change of the member list.
     #[error("{operation} did not succeed for server {server}: {last_error}")]
@@ -153,6 +155,7 @@ impl K3sApplyError {
             Self::VersionChangeRefused { refusal, .. } | Self::VersionSkew { refusal, .. } => return refusal.into(),
             Self::StartRequirementMissing { requirement, .. } => return requirement.into(),
             Self::WrongToken(mismatch) => return mismatch.into(),
+            Self::ServiceNotReady { cause: Some(cause), .. } => return cause.into(),
             Self::ServerNotChanged { reconcile_error_code: Some(refusal_code), .. }
             | Self::ClusterWideOptionsDiffer { refusal_code, .. } => return refusal_code,
             Self::BinaryFailedTrial(_) => return "program-unusable",

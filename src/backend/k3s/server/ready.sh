@@ -22,11 +22,26 @@ fi
 tell unit.ActiveState "$state"
 tell unit.NRestarts "$restarts"
 if [ "$state" != active ]; then
-  # Its own words, without those of systemd's, and what is wrong before what is usual.
-  own=$(service_output k3s.service 2000 | cut -c 1-400)
-  printf '%s\n' "$own" | grep -e level=fatal -e level=error -e '"level":"fatal"' | tail -n 6 | tell_lines log || true
-  printf '%s\n' "$own" | grep -v -e '"level":"info"' -e level=info -e level=fatal -e level=error | tail -n 4 | tell_lines log || true
-  # k3s logs at level info what it waits for, such as a correct registries.yaml. YAML's errors quote values, which may be passwords.
-  # shellcheck disable=SC2016 # backticks as text
-  printf '%s\n' "$own" | grep -F 'server is not ready' | tail -n 1 | sed 's/`[^`]*`*/.../g' | tell_lines log || true
+  # A healthy k3s logs errors all the time, so one that has exited is explained by the last words of that start alone.
+  last_words=
+  if [ "$state" = failed ] || [ "$restarts" -gt 0 ]; then
+    last_words=$(service_log k3s.service 2000 | cut -c 1-600 | awk '
+      /level=fatal|"level":"fatal"|Shutdown request received:|^(panic|Error):|is not started|Run terraform apply/ { words = $0 }
+      /^k3s\.service: (Main process exited|Deactivated|Succeeded)/ { before = words; words = "" }
+      END { print (words != "" ? words : before) }')
+  fi
+  if [ -n "$last_words" ]; then
+    tell_each log "$last_words"
+    case $last_words in
+      *'encrypted with different token'*) tell cause other-token ;;
+      *'no bootstrap data found in datastore'*) tell cause no-bootstrap-data ;;
+    esac
+  else
+    own=$(service_output k3s.service 2000 | cut -c 1-400)
+    printf '%s\n' "$own" | grep -F level=error | tail -n 3 | tell_lines log || true
+    printf '%s\n' "$own" | grep -v -e '"level":"info"' -e level=info -e level=fatal -e level=error | tail -n 4 | tell_lines log || true
+    # k3s logs at level info what it waits for, such as a correct registries.yaml. YAML's errors quote values, which may be passwords.
+    # shellcheck disable=SC2016 # backticks as text
+    printf '%s\n' "$own" | grep -F 'server is not ready' | tail -n 1 | sed 's/`[^`]*`*/.../g' | tell_lines log || true
+  fi
 fi

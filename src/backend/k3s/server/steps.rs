@@ -12,6 +12,7 @@ use crate::backend::k3s::{MOVE_ASIDE_FUNCTIONS, cluster_config_dir, etcd_client,
 use crate::config::k3s::warnings;
 use crate::config::model::k3s::DEFAULT_DATA_DIR;
 use crate::core::membership::data::inner_mount::mount_inside_data_advice;
+use crate::core::membership::k3s::exit_cause::ExitCause;
 use crate::core::membership::member::start::ObservedStart;
 use crate::core::reconcile::start_watch::StartWatch;
 use crate::etcd::api::{ApiError, ClientTlsCredentials, Member};
@@ -163,6 +164,9 @@ impl<'a> K3sServerApplyContext<'a> {
                     false => "is running, but did not become ready in time (`timeouts.create` and `timeouts.update` set how long to wait)".to_owned(),
                 };
                 let mut lines: Vec<String> = output.values("log").map(str::to_owned).collect();
+                let cause =
+                    output.value("cause").and_then(|code| ExitCause::from_code(code, self.server.has_embedded_etcd()));
+                lines.extend(cause.map(|cause| format!("\n{cause}")));
                 lines.extend(self.repair_advice_from_log(host).await.map(|advice| format!("\n{advice}")));
                 // A member that can't reach the leader keeps k3s from becoming ready.
                 if !failed && self.server.has_embedded_etcd() {
@@ -172,6 +176,7 @@ impl<'a> K3sServerApplyContext<'a> {
                     server: self.server.server.clone(),
                     failure_description,
                     log_tail: lines.join("\n"),
+                    cause,
                 });
             }
             self.connections.sleep_unless_stopped(READY_POLL_INTERVAL / 4).await?;
