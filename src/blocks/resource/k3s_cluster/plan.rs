@@ -106,7 +106,7 @@ impl K3sClusterResource {
         diagnostics
     }
 
-    /// Refuses a new `token`, unless a server already has it, as after a rotation outside of Terraform.
+    /// Refuses a new `token`, unless a server has it from a rotation, or k3s has never started with the old one.
     async fn check_token_change(&self, prior: &Value, planned: &Value) -> Option<Diagnostic> {
         let token = planned.known(K3S_CLUSTER.token())?;
         if token == prior.known(K3S_CLUSTER.token())? {
@@ -114,7 +114,7 @@ impl K3sClusterResource {
         }
         let cluster = decode_model(prior).ok()?;
         let servers = query_versions_and_tokens(&self.connections, &cluster).await;
-        if tokens::is_stored_on_any_server(token, &servers) {
+        if tokens::may_replace_token_in_state(token, &servers, cluster.servers.len()) {
             return None;
         }
         Some(refusals::token_change_error(&tokens::TokenMismatch::UnknownToCluster))

@@ -67,9 +67,19 @@ pub enum TokenMismatch {
     UnknownToCluster,
 }
 
-/// Whether k3s has stored this token on some server.
-pub fn is_stored_on_any_server(token: &str, peers: &BTreeMap<String, TokensOnServer>) -> bool {
+/// Whether these servers may get this token: k3s has stored it on one of them, or no token on any.
+fn is_acceptable(token: &str, peers: &BTreeMap<String, TokensOnServer>) -> bool {
+    peers.values().all(|peer| peer.token_stored_by_k3s.is_none()) || is_stored_on_any_server(token, peers)
+}
+
+fn is_stored_on_any_server(token: &str, peers: &BTreeMap<String, TokensOnServer>) -> bool {
     peers.values().any(|peer| peer.token_stored_by_k3s == Some(TokenFingerprint::from_token(token)))
+}
+
+/// Whether a cluster of `server_count` servers may replace the token in its state. A server that is not among `reached`
+/// may have stored the old token, of which the state may have the last copy.
+pub fn may_replace_token_in_state(token: &str, reached: &BTreeMap<String, TokensOnServer>, server_count: usize) -> bool {
+    if reached.len() == server_count { is_acceptable(token, reached) } else { is_stored_on_any_server(token, reached) }
 }
 
 /// Whether the token that is configured on `server` differs from one that k3s has stored on any server.
@@ -105,9 +115,7 @@ pub fn needs_token_update(
     }
     match (token, peers.get(server).and_then(|tokens| tokens.configured_token)) {
         (Some(token), configured @ Some(_)) if configured != desired => {
-            let is_accepted =
-                is_stored_on_any_server(token, peers) || peers.values().all(|peer| peer.token_stored_by_k3s.is_none());
-            if is_accepted { Ok(true) } else { Err(TokenMismatch::UnknownToCluster) }
+            if is_acceptable(token, peers) { Ok(true) } else { Err(TokenMismatch::UnknownToCluster) }
         }
         _ => Ok(false),
     }
@@ -127,6 +135,15 @@ mod tests {
             has_secrets_encryption_key_file: false,
         };
         ["a1", "b1"].map(String::from).into_iter().zip(all.map(peer)).collect()
+    }
+
+    #[test]
+    fn any_token_is_accepted_while_no_server_has_stored_one() {
+        let never_ran = BTreeMap::from([("a1".to_owned(), TokensOnServer::default())]);
+        assert!(may_replace_token_in_state("new", &never_ran, 1));
+        assert!(!may_replace_token_in_state("new", &never_ran, 2));
+        assert!(!may_replace_token_in_state("new", &token_states([("old", "old", true); 2]), 2));
+        assert!(may_replace_token_in_state("new", &token_states([("old", "new", true), ("old", "old", true)]), 3));
     }
 
     #[test]
