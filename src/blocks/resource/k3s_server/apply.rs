@@ -2,7 +2,7 @@
 
 use super::state::state_after_apply;
 use super::warnings;
-use super::{DecodedK3sServer, K3sServerResource, decode_server, diagnostics, plan, state};
+use super::{DecodedK3sServer, K3sServerResource, decode_server, diagnostics, plan, rotated_token, state};
 use crate::backend::k3s::server::apply_context::{K3sServerApplyContext, K3sServerApplyOutcome};
 use crate::backend::k3s::server::config_files::K3sServerModel;
 use crate::backend::k3s::server::errors::K3sApplyError;
@@ -103,7 +103,7 @@ impl K3sServerResource {
 
 /// The cluster's token from the configuration. Only a create fails without one.
 fn server_token(prior: &Value, config: &Value) -> Result<Option<Secret>, Diagnostic> {
-    let token = config.known(K3S_SERVER.token_wo()).or(config.known(K3S_SERVER.cluster().token()));
+    let token = rotated_token::configured_token(config);
     if token.is_none() && prior.is_null() {
         let detail =
             "The etcd_k3s_cluster does not store its token, so set the token in `token_wo` of this etcd_k3s_server.";

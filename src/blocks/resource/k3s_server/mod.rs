@@ -15,6 +15,7 @@ mod plan;
 mod plan_steps;
 mod refresh;
 pub(crate) mod refusals;
+mod rotated_token;
 mod schema;
 mod state;
 pub(crate) mod warnings;
@@ -156,7 +157,9 @@ impl Resource for K3sServerResource {
 
     async fn plan(&self, _context: &Context, request: PlanRequest) -> PlanResponse {
         let file_warnings = self.file_change_warnings(&request.prior, &request.planned).await;
+        let token_warning = self.rotated_token_warning(&request.prior, &request.config).await;
         let mut response = self.make_plan(request);
+        response.diagnostics.extend(token_warning);
         response.diagnostics.append(file_warnings);
         response
     }

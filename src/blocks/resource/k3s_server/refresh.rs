@@ -86,7 +86,8 @@ impl K3sServerResource {
         (state, diagnostics)
     }
 
-    /// Whether k3s has to restart for its options, its token or its certificates. Adds the warnings about these.
+    /// Whether k3s has to restart for its options, its token or its certificates. Adds the warnings about the
+    /// options and the certificates.
     async fn needs_restart(
         &self,
         decoded: &DecodedK3sServer,
@@ -96,12 +97,6 @@ impl K3sServerResource {
         let K3sServerModel { cluster, server, .. } = &decoded.server;
         let servers = query_versions_and_tokens(&self.connections, cluster).await;
         let token_was_rotated = tokens::configured_token_differs_from_stored(server, &servers);
-        if token_was_rotated {
-            let session = self.connections.cluster_session(cluster.id());
-            if session.once_per_run.mark_reported_if_first_in_run("rotated token") {
-                diagnostics.push(warnings::token_rotated());
-            }
-        }
 
         let flannel_changes = health_checks::flannel_needs_restart(decoded, installation, diagnostics);
         diagnostics.extend(health_checks::certificate_expiry_warning(decoded, installation));
