@@ -29,6 +29,9 @@ use crate::fleet::servers::connections::{ConnectionError, Connections};
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::host::{Host, Secret, manual_commands};
 
+const JOIN_TOKEN_ATTEMPTS: u32 = 30;
+const JOIN_TOKEN_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The inputs of one create or update of a k3s server.
 pub(crate) struct K3sServerApplyContext<'a> {
     pub connections: &'a Connections,
@@ -94,14 +97,18 @@ impl K3sServerApplyContext<'_> {
         let mut peers = Vec::from_iter(survey.member_list.healthy_servers());
         peers.retain(|name| name != own_name);
         peers.sort_by_key(distance);
-        for peer in peers {
-            let Some(address) = self.join_address(&peer) else {
-                continue;
-            };
-            let host = self.connect_to_server(&peer).await?;
-            if let Some(token) = install::observe_installation(&host, self.server, "").await?.join_token {
-                return Ok((format!("https://{address}"), token));
+        // In a bootstrap, the first server's etcd may vote before its k3s has written the token.
+        for _ in 0..JOIN_TOKEN_ATTEMPTS {
+            for peer in &peers {
+                let Some(address) = self.join_address(peer) else {
+                    continue;
+                };
+                let host = self.connect_to_server(peer).await?;
+                if let Some(token) = install::observe_installation(&host, self.server, "").await?.join_token {
+                    return Ok((format!("https://{address}"), token));
+                }
             }
+            self.connections.sleep_unless_stopped(JOIN_TOKEN_INTERVAL).await?;
         }
         Err(self.server_not_changed_error(
             "none of the servers through which it could join has a token in /var/lib/rancher/k3s/server/token. Check that k3s runs on the other servers, \

@@ -164,7 +164,7 @@ impl K3sServerApplyContext<'_> {
         observed: &ObservedK3sInstallation,
         version: &str,
     ) -> Result<(), K3sApplyError> {
-        let is_new_node = self.server.runs_agent() && !observed.is_running() && !observed.has_node_password;
+        let is_new_node = self.may_have_old_node() && !observed.is_running() && !observed.has_node_password;
         let is_new_version = self.prior_version != Some(version);
         if !is_new_node && !is_new_version {
             return Ok(());
@@ -216,6 +216,11 @@ impl K3sServerApplyContext<'_> {
         Ok(())
     }
 
+    /// A cluster that this run has bootstrapped has no old Nodes, and may have no API server to ask yet.
+    fn may_have_old_node(&self) -> bool {
+        self.server.runs_agent() && !self.cluster_session().cluster_observations.has_bootstrapped_k3s()
+    }
+
     /// Deletes the Node object of a previous machine before the server joins. k3s' network policy controller exits if
     /// the Node has that machine's address. And once k3s finalizes a deleted Node, it removes the member that the Node
     /// names by then.
@@ -227,7 +232,7 @@ impl K3sServerApplyContext<'_> {
         let address = self.member_address_translation.and_then(|translation| {
             translation.member_addresses().get(self.topology.find_server(&self.server.server).ok()?.0)
         });
-        let Some(address) = address.filter(|_| self.server.runs_agent() && !has_member).map(ToString::to_string) else {
+        let Some(address) = address.filter(|_| self.may_have_old_node() && !has_member).map(ToString::to_string) else {
             return Ok(());
         };
         // An outbound-only server runs no API server.

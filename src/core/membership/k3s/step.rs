@@ -38,6 +38,8 @@ pub enum Operation {
     BootstrapWithPermitFrom(String),
     /// Install the files and start k3s in this mode. The second field is the progress after the start.
     InstallAndStart(StartMode, StartProgress),
+    /// End the turn before k3s is ready, so that the next server can join.
+    EndTurn,
     /// Wait until k3s reports that it is ready.
     AwaitReady,
     /// Record on the server that k3s was started with its current files.
@@ -54,7 +56,7 @@ pub enum StartProgress {
     NotStarted,
     /// k3s was started, and gets ready without further steps.
     Started,
-    /// k3s was started to join, and gets ready once its member is a voter.
+    /// k3s was started without data, and gets ready once its member is a voter.
     Joining,
     /// k3s was started without a quorum, and gets ready once enough other servers run.
     StartedWithoutQuorum,
@@ -81,6 +83,8 @@ pub(crate) struct K3sServerFacts {
     pub server: String,
     /// The number of servers with an embedded etcd; 0 with a `datastore`.
     pub etcd_server_count: usize,
+    /// Whether this run has bootstrapped the cluster.
+    pub cluster_is_new: bool,
     /// How far the run has come with starting this server.
     pub start_progress: StartProgress,
     /// All servers of the cluster, by name; `None` unless they were observed since the last survey of the members.
@@ -139,6 +143,10 @@ fn next_step_by_progress(
             step
         }
         (StartProgress::Started, _) => Step::PerformOperation(Operation::AwaitReady),
+        // A k3s that fails late takes its vote along, which only a cluster without data can risk.
+        (StartProgress::Joining, _) if facts.cluster_is_new => {
+            promote_to_voter_then(memory, Step::PerformOperation(Operation::EndTurn))
+        }
         (StartProgress::Joining, _) => promote_to_voter_then(memory, Step::PerformOperation(Operation::AwaitReady)),
         (StartProgress::StartedWithoutQuorum, None) => Step::PerformOperation(Operation::CheckOthersAreRunning),
         (StartProgress::StartedWithoutQuorum, Some(others))
@@ -392,6 +400,20 @@ mod tests {
         ] {
             assert!(matches!(refused, Step::Refuse(_)), "{refused:?}");
         }
+    }
+
+    #[test]
+    fn only_in_a_bootstrap_does_a_new_voter_end_its_turn_before_it_is_ready() {
+        let step = |cluster_is_new, reported_role| {
+            let start_progress = StartProgress::Joining;
+            let facts = K3sServerFacts { etcd_server_count: 3, cluster_is_new, start_progress, ..Default::default() };
+            let memory = MemberRunMemory { reported_role, ..MemberRunMemory::default() };
+            next_step(&ObservedMember::running_and_needing_restart(""), &memory, &DesiredMember::default(), &facts)
+        };
+        assert_eq!(step(true, None), Step::AwaitHealth);
+        assert_eq!(step(true, Some(ReportedRole::Learner)), Step::PromoteToVoter);
+        assert_eq!(step(true, Some(ReportedRole::Voter)), Step::PerformOperation(Operation::EndTurn));
+        assert_eq!(step(false, Some(ReportedRole::Voter)), Step::PerformOperation(Operation::AwaitReady));
     }
 
     #[test]

@@ -29,6 +29,7 @@ struct ClusterObservationsOfRunState {
     no_server_has_data: bool,
     refresh_found_no_quorum: bool,
     is_rolling_back: bool,
+    has_bootstrapped_k3s: bool,
     was_any_member_removed: bool,
     had_quorum_before_peer_address_change: bool,
     voter_count_at_last_failed_step: Option<usize>,
@@ -52,6 +53,15 @@ impl ClusterObservationsOfRun {
     /// Whether a rollback has begun to end this cluster. Its members are then down on purpose, and need no advice.
     pub fn is_rolling_back(&self) -> bool {
         self.state.lock().is_rolling_back
+    }
+
+    pub(crate) fn record_k3s_bootstrap(&self) {
+        self.state.lock().has_bootstrapped_k3s = true;
+    }
+
+    /// Whether this run has started the first k3s server of the cluster, which so holds nothing of a user's yet.
+    pub fn has_bootstrapped_k3s(&self) -> bool {
+        self.state.lock().has_bootstrapped_k3s
     }
 
     pub fn record_member_was_removed(&self) {

@@ -165,6 +165,7 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
             .member_survey
             .as_ref()
             .is_some_and(|survey| backend.member_list(survey).other_entries().any(|entry| !entry.is_voter));
+        facts.cluster_is_new = run.session.cluster_observations.has_bootstrapped_k3s();
         facts.member_list_is_unconfirmed = backend.is_member_list_unconfirmed();
         Ok(next_step(&observed, &run.run_memory, &run.desired.member, facts))
     }
@@ -199,8 +200,13 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for K3sMemberLogic {
                 run.run_memory.observed_cluster = None;
                 if backend.remove_bootstrap_permit_from(&holder).await? {
                     run.install_and_start(StartMode::Bootstrap).await?;
-                    facts.start_progress = StartProgress::Started;
+                    run.session.cluster_observations.record_k3s_bootstrap();
+                    facts.start_progress = StartProgress::Joining;
                 }
+            }
+            Operation::EndTurn => {
+                run.release_turn_and_cluster_lock().await;
+                facts.start_progress = StartProgress::Started;
             }
             Operation::InstallAndStart(mode, progress) => {
                 if let Some(closed) = ClosedPorts::among(facts.port_dials.iter().flatten()) {
