@@ -48,6 +48,8 @@ pub(crate) struct K3sServerApplyContext<'a> {
     pub deadline: Deadline,
     /// The size of the leader's database, once this server begins to join.
     pub db_size_at_join: std::sync::OnceLock<Option<u64>>,
+    /// Whether neither k3s nor an interface of flannel was there, once this run starts k3s.
+    pub start_creates_flannel: std::sync::OnceLock<bool>,
     /// The claim of the Terraform object that is to own this k3s server.
     pub ownership_claim: &'a OwnershipClaim,
     /// The k3s version that the server has run, according to its state.

@@ -27,6 +27,7 @@ pub(super) fn parse_interfaces(output: &ScriptOutput) -> NetworkInterfaces {
         default_route_interface: name("flannel.default"),
         flannel_iface_set_by_provider: name("flannel.written"),
         user_sets_flannel_iface: output.value("flannel.chosen").is_some(),
+        has_flannel_interface: output.value("flannel.exists").is_some(),
     }
 }
 

@@ -1,4 +1,6 @@
-# Waits some seconds for k3s to be ready. Tells its state, and the end of its log where it can't become so. Given: settle (seconds).
+# Waits some seconds for k3s to be ready. Tells its state, and the end of its log where it can't become so. Given: settle (seconds), and
+# creates_flannel (yes if an interface of flannel can only come from this start).
+PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 tries=0
 while [ $tries -lt 40 ]; do
   state=$(service_value ActiveState k3s.service)
@@ -16,6 +18,8 @@ if [ "$state" = active ] && [ "$settle" -gt 0 ]; then
   while [ $age -lt "$settle" ] && [ -d "/proc/$process" ]; do
     sleep 1
     age=$((age + 1))
+    # An earlier process may have left the interface.
+    if [ "$creates_flannel:$restarts" = yes:0 ] && ip -o -4 address show 2>/dev/null | grep -q '^[0-9]*: flannel[.-]'; then break; fi
   done
   if [ ! -d "/proc/$process" ] || [ "$(service_value ActiveState k3s.service)" != active ]; then state=failed; fi
 fi

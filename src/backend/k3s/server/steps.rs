@@ -92,6 +92,8 @@ impl<'a> K3sServerApplyContext<'a> {
         token: Option<&Secret>,
         permit: &StartPermit,
     ) -> Result<(), K3sApplyError> {
+        self.start_creates_flannel
+            .get_or_init(|| !observed.is_running() && !observed.network_interfaces.has_flannel_interface);
         let claim_file =
             self.ownership_claim.claim_file_and_mark_written(&cluster_config_dir(&self.server.cluster.name));
         let tokens = TokensToWrite { server_token: token, agent_token: self.agent_token };
@@ -140,14 +142,13 @@ impl<'a> K3sServerApplyContext<'a> {
             .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
             .include(PRIVILEGE_FUNCTIONS)
             .write_file(&root_only_one_line_file(format!("{etc}/founded"), self.server.cluster.id()));
-        let settle_seconds = if self.server.runs_agent() { "10" } else { "0" };
+        let await_ready = Script::new("waiting for k3s")
+            .set("settle", if self.server.runs_agent() { "10" } else { "0" })
+            .set("creates_flannel", if self.start_creates_flannel.get() == Some(&true) { "yes" } else { "no" })
+            .line(include_str!("ready.sh"));
         let mut start_watch = StartWatch::new(&self.deadline);
         loop {
-            let output = host
-                .run_checked(
-                    &Script::new("waiting for k3s").set("settle", settle_seconds).line(include_str!("ready.sh")),
-                )
-                .await?;
+            let output = host.run_checked(&await_ready).await?;
             if UnitProperties::for_main_unit(&output).is_active() {
                 let options: Vec<String> =
                     host.run_checked(&write_marker).await?.values("unknown").map(to_single_line).collect();

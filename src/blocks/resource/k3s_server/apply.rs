@@ -57,6 +57,7 @@ impl K3sServerResource {
             prior_and_planned_cluster_size: change_order_refusals::prior_and_planned_cluster_size(prior, planned),
             deadline: Deadline::start(timeout, &self.connections.cluster_session(decoded.server.cluster.id()).progress),
             db_size_at_join: std::sync::OnceLock::new(),
+            start_creates_flannel: std::sync::OnceLock::new(),
             ownership_claim: &request.ownership_claim,
             prior_version: prior.known(K3S_SERVER.running_version()),
             expected_binary_path_and_checksum: planned.known(K3S_SERVER.binary()).zip(checksum),

@@ -18,6 +18,8 @@ pub struct NetworkInterfaces {
     pub flannel_iface_set_by_provider: Option<String>,
     /// Whether one of the user's own k3s configuration files sets `flannel-iface`.
     pub user_sets_flannel_iface: bool,
+    /// Whether an interface of flannel exists.
+    pub has_flannel_interface: bool,
 }
 
 /// The value of `flannel-iface` that keeps the traffic of pods on the private network; `None` if the option is not
