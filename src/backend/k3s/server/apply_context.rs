@@ -187,10 +187,11 @@ impl K3sServerApplyContext<'_> {
     /// Observes k3s on each other server that is reachable and has it installed.
     pub(super) async fn observe_other_installations(&self) -> Vec<ObservedK3sInstallation> {
         let servers = &self.server.cluster.servers;
-        let mut installations = run_on_each_server(self.connections, servers, QUERY_TIMEOUT * 3, |_, host| async move {
-            install::observe_installation(&host, self.server, "").await
-        })
-        .await;
+        let mut installations =
+            run_on_each_server(self.connections, servers, QUERY_TIMEOUT * 3, |_, host| async move {
+                install::observe_installation(&host, self.server, "").await
+            })
+            .await;
         installations.remove(&self.server.server);
         installations.into_values().flatten().filter(|observed| !observed.was_never_installed()).collect()
     }

@@ -77,7 +77,7 @@ mod tests {
                 private_interface: name(private),
                 default_route_interface: name(default),
                 flannel_iface_set_by_provider: name(written),
-                user_sets_flannel_iface: false,
+                ..NetworkInterfaces::default()
             }
         };
         let plain = single_option("debug", "true");

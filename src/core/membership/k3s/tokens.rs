@@ -78,7 +78,11 @@ fn is_stored_on_any_server(token: &str, peers: &BTreeMap<String, TokensOnServer>
 
 /// Whether a cluster of `server_count` servers may replace the token in its state. A server that is not among `reached`
 /// may have stored the old token, of which the state may have the last copy.
-pub fn may_replace_token_in_state(token: &str, reached: &BTreeMap<String, TokensOnServer>, server_count: usize) -> bool {
+pub fn may_replace_token_in_state(
+    token: &str,
+    reached: &BTreeMap<String, TokensOnServer>,
+    server_count: usize,
+) -> bool {
     if reached.len() == server_count { is_acceptable(token, reached) } else { is_stored_on_any_server(token, reached) }
 }
 
@@ -115,7 +119,11 @@ pub fn needs_token_update(
     }
     match (token, peers.get(server).and_then(|tokens| tokens.configured_token)) {
         (Some(token), configured @ Some(_)) if configured != desired => {
-            if is_acceptable(token, peers) { Ok(true) } else { Err(TokenMismatch::UnknownToCluster) }
+            if is_acceptable(token, peers) {
+                Ok(true)
+            } else {
+                Err(TokenMismatch::UnknownToCluster)
+            }
         }
         _ => Ok(false),
     }
