@@ -5,6 +5,7 @@
 //!     cargo bench --features acceptance --bench apply
 
 mod ansible;
+mod k3s;
 mod keys;
 #[path = "../memory.rs"]
 mod memory;
@@ -64,6 +65,9 @@ struct Arguments {
     /// Measure a bootstrap and a run without changes in place of that, beside this copy of githubixx/ansible-role-etcd.
     #[arg(long, conflicts_with_all = ["hosts", "at_most", "plans", "keys"])]
     ansible_role: Option<PathBuf>,
+    /// Measure a bootstrap of this program of k3s in place of that.
+    #[arg(long, conflicts_with_all = ["at_most", "plans", "keys", "ansible_role"])]
+    k3s: Option<PathBuf>,
     /// Cargo gives this to every benchmark.
     #[arg(long, hide = true)]
     bench: bool,
@@ -80,6 +84,9 @@ fn main() -> Result<()> {
 fn measure(arguments: &Arguments) -> Result<()> {
     if let Some(role) = &arguments.ansible_role {
         return ansible::measure(arguments, role);
+    }
+    if let Some(program) = &arguments.k3s {
+        return k3s::measure(arguments, program);
     }
     if !arguments.keys.is_empty() {
         return keys::measure(arguments);
