@@ -36,8 +36,12 @@ fn only_the_last_server_keeps_the_token_and_the_keys() -> Result<()> {
     applied.expect_warning("k3s-own-ca-kept", &["server/tls/root-ca.key", "server/tls/intermediate-ca.pem"])?;
     run_on(&lab, "a2", "cd /var/lib/rancher && ls k3s/storage/file k3s.removed-*/server/db/etcd/member/wal")?;
 
+    // A reset has left a copy, too.
+    run_on(&lab, "a1", "cd /var/lib/rancher/k3s/server; cp -r tls tls-1767225600; mkdir tls-of-the-user")?;
     terraform.destroy()?;
     ensure!(secrets("a1")?.contains("./tls/server-ca.key") && has_token(&lab, "a1")?);
+    ensure!(secrets("a1")?.contains("./tls-1767225600/server-ca.key"));
+    assert_eq!(run_on(&lab, "a1", "ls /var/lib/rancher/k3s/server")?, "tls-of-the-user");
     Ok(())
 }
 

@@ -84,10 +84,33 @@ fn no_default_overrides_the_servers_own_file_at_the_first_start() -> Result<()> 
         .expect_refusal("k3s-option-overridden", &[r#""secrets-encryption" = "false""#])?;
     run_on(&lab, "a1", "test ! -e /etc/systemd/system/k3s.service")?;
 
-    write_own_file("flannel-backend: vxlan\nsecrets-encryption: true\n# secrets-encryption: false\n")?;
+    write_own_file("cluster-cidr: 10.52.0.0/16\n")?;
+    terraform
+        .run_with_codes("apply", &[])?
+        .expect_refusal("k3s-option-overridden", &[r#""cluster-cidr" = "10.52.0.0/16""#])?;
+
+    write_own_file(
+        "flannel-backend: vxlan\nsecrets-encryption: true\n# secrets-encryption: false\ncluster-cidr: 10.42.0.0/16\n",
+    )?;
     terraform.converge(&k3s.render())?;
     // A server that has run starts again, whatever its file says.
     write_own_file("secrets-encryption: false\n")?;
     run_on(&lab, "a1", "systemctl stop k3s")?;
     terraform.apply().map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_cluster_that_runs_with_its_own_range_still_grows() -> Result<()> {
+    let hosts = ["a1", "a2"];
+    let lab = k3s_lab("k3s-own-range", &hosts)?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let k3s = without_backend(&lab, &hosts)?;
+    terraform.converge(&k3s.clone().running_on(&["a1"]).render())?;
+    for host in hosts {
+        lab.write_file(host, "/etc/rancher/k3s/config.yaml", b"cluster-cidr: 10.52.0.0/16\n")?;
+    }
+    run_on(&lab, "a1", "systemctl restart k3s")?;
+    terraform.converge(&k3s.render())?;
+    assert_one_cluster(&lab, &hosts).map(drop)
 }

@@ -11,7 +11,7 @@ const GUIDE_PATH: &str = "docs/guides/k3s-operations.md";
 /// Runs the guide's commands on the server whose data the cluster recovers from.
 fn recover_from_host(lab: &Lab, host: &str) -> Result<()> {
     let mut section = PageSection::of_page(GUIDE_PATH, "Recover from quorum loss")?;
-    let output = run_on(lab, host, &format!("set -e\n{}", section.next_block("shell")?))?;
+    let output = run_on(lab, host, &format!("set -e; exec 2>&1\n{}", section.next_block("shell")?))?;
     ensure!(output.contains("membership has been reset"), "{output}");
     section.assert_all_blocks_used()
 }
@@ -70,7 +70,9 @@ fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     recover_from_host(&lab, "b1")?;
     terraform.checker.forget_history();
     terraform.apply()?;
+    terraform.apply()?;
     terraform.assert_empty_plan()?;
+    assert_kubeconfigs_are_current(&lab, &terraform, &HOSTS)?;
     assert_one_cluster(&lab, &HOSTS)?;
     ensure!(k3s_etcdctl(&lab, "a1", "get kept --print-value-only")?.trim() == "yes");
 

@@ -43,15 +43,18 @@ mod lost;
 mod names;
 mod objects;
 mod options;
+mod pod_network;
 mod pods;
 mod power_cuts;
 mod real_conditions;
+mod real_program;
 mod refusals;
 mod releases;
 mod removed;
 mod servers;
 mod silent_connections;
 mod snapshots;
+mod tokens;
 mod translation;
 mod unusable_programs;
 mod volumes;
@@ -180,6 +183,10 @@ impl K3sConfiguration {
     }
 
     fn render(&self) -> String {
+        assert!(
+            real_k3s_binary().is_none() || self.server_arguments["config"].contains("disable-agent"),
+            "a kubelet in a container would change the settings of the whole machine"
+        );
         let mut text = self.base.render();
         let names: Vec<&String> = self.base.servers.keys().collect();
         let servers: Vec<String> = names.iter().map(|name| format!("{name} = etcd_server.{name}")).collect();
@@ -256,6 +263,17 @@ fn assert_one_cluster(lab: &Lab, hosts: &[&str]) -> Result<BTreeMap<String, Stri
         ensure!(read == hosts.iter().copied().collect(), "{reader} reads {read:?}");
     }
     Ok(all)
+}
+
+/// Checks that each server's `kubeconfig` in the state has the CA and the key of the one on the server.
+fn assert_kubeconfigs_are_current(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]) -> Result<()> {
+    for host in hosts {
+        let server = terraform.attributes(&format!("etcd_k3s_server.this[\"{host}\"]"))?;
+        let text = lab.exec(host, "grep -v server: /etc/rancher/k3s/k3s.yaml")?.ok()?;
+        let kubeconfig = server["kubeconfig"].as_str().context("no kubeconfig")?;
+        ensure!(text.lines().all(|line| kubeconfig.contains(line)), "the kubeconfig of {host} is outdated");
+    }
+    Ok(())
 }
 
 /// Waits until exactly these hosts vote, and each one reads the writes of every other.

@@ -46,6 +46,10 @@ fn k3s_forms_with_two_outbound_only_servers() -> Result<()> {
     terraform.converge(&of(&all)?.render())?;
     assert_one_cluster(&lab, &all)?;
     run_on(&lab, "b1", "grep -r disable-apiserver /etc/rancher/k3s")?;
+    for (host, has_kubeconfig) in [("a1", true), ("b1", false)] {
+        let server = terraform.attributes(&format!("etcd_k3s_server.this[\"{host}\"]"))?;
+        assert_eq!(server["kubeconfig"].is_string(), has_kubeconfig, "{host}");
+    }
 
     lab.power_off("a1")?;
     lab.reboot("d1")?;

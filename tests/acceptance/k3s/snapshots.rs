@@ -13,6 +13,12 @@ fn run_block_on_hosts(lab: &Lab, hosts: &[&str], block: &str) -> Result<()> {
     hosts.try_for_each(|host| run_on(lab, host, &format!("set -e\n{block}")).map(drop))
 }
 
+fn assert_failed_restore_starts_nothing(lab: &Lab, host: &str, restore: &str) -> Result<()> {
+    lab.exec(host, &restore.replace("--etcd-s3=false", "--etcd-s3=true"))?;
+    ensure!(!lab.exec(host, "systemctl is-active k3s")?.success(), "k3s runs after a failed restore");
+    Ok(())
+}
+
 fn assert_snapshot_was_restored(lab: &Lab, terraform: &Terraform<'_>) -> Result<()> {
     terraform.assert_empty_plan()?;
     assert_one_cluster(lab, &HOSTS)?;
@@ -29,7 +35,12 @@ fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     let mut schedule = PageSection::of_page(GUIDE_PATH, "Send snapshots to a bucket")?;
     let options = schedule.next_block("terraform")?;
-    let options: Vec<&str> = options.lines().filter(|line| line.contains("\"etcd-s")).collect();
+    let mut options: Vec<&str> = options.lines().filter(|line| line.contains("\"etcd-s")).collect();
+    if real_k3s_binary().is_some() {
+        // The lab has no bucket for it, and no kubelet.
+        options.retain(|line| !line.contains("etcd-s3"));
+        options.push("disable-agent = true");
+    }
     let config = format!("{{\n\"flannel-backend\" = \"none\"\n{}\n}}", options.join("\n"));
     let three = K3sConfiguration::new(&lab, &HOSTS)?.with_server("config", config);
     terraform.converge(&three.render())?;
@@ -45,8 +56,7 @@ fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
     let mut back = PageSection::of_page(GUIDE_PATH, "Go back to a snapshot")?;
     run_block_on_hosts(&lab, &HOSTS, &back.next_block("shell")?)?;
     let restore = back.next_block("shell")?;
-    lab.exec("a2", &restore.replace("--etcd-s3=false", "--etcd-s3=true"))?;
-    ensure!(!lab.exec("a2", "systemctl is-active k3s")?.success(), "k3s runs after a failed restore");
+    assert_failed_restore_starts_nothing(&lab, "a2", &restore)?;
     run_block_on_hosts(&lab, &["a2"], &restore)?;
     back.assert_all_blocks_used()?;
     terraform.checker.forget_history();
@@ -69,12 +79,17 @@ fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
     lab.write_file("b1", "/root/snapshot.base64", snapshot.as_bytes())?;
     run_on(&lab, "b1", "base64 -d /root/snapshot.base64 >/root/snapshot")?;
     run_block_on_hosts(&lab, &HOSTS, &anew.next_block("shell")?)?;
-    let restore = anew.next_block("shell")?;
-    lab.exec("b1", &restore.replace("--etcd-s3=false", "--etcd-s3=true"))?;
-    ensure!(!lab.exec("b1", "systemctl is-active k3s")?.success(), "k3s runs after a failed restore");
+    let mut restore = anew.next_block("shell")?;
+    if real_k3s_binary().is_some() {
+        // The guide says so for `disable-agent`.
+        restore = Vec::from_iter(restore.lines().filter(|line| !line.contains("kubectl get"))).join("\n");
+    }
+    assert_failed_restore_starts_nothing(&lab, "b1", &restore)?;
     run_block_on_hosts(&lab, &["b1"], &restore)?;
     terraform.checker.forget_history();
     terraform.apply()?;
+    terraform.apply()?;
+    assert_kubeconfigs_are_current(&lab, &terraform, &HOSTS)?;
     anew.assert_all_blocks_used()?;
     assert_snapshot_was_restored(&lab, &terraform)
 }
