@@ -63,9 +63,11 @@ pub fn validate(config: &Value) -> Diagnostics {
 pub(super) fn data_dir_error(error: &PathError) -> Diagnostic {
     // The user may have mounted a disk there, which any other directory would miss.
     let advice = match error.path.trim_end_matches('/') {
-        OS_PACKAGE_DATA_DIR => {
-            format!("Choose a directory below it, such as {:?}", data_dir_in_package_dir("<cluster>"))
-        }
+        OS_PACKAGE_DATA_DIR => format!(
+            "Leave `data_dir` out, unless a disk is mounted there. In that case, choose a directory below it, such as \
+             {:?}, and never run `kubeadm reset` on the server, since it erases that directory",
+            data_dir_in_package_dir("<cluster>")
+        ),
         dir @ ("/media" | "/mnt" | "/opt" | "/srv") => format!("Choose a directory below it, such as \"{dir}/etcd\""),
         "/var" | "/var/lib" => "Leave `data_dir` out to get the cluster's default, which is below it".to_owned(),
         _ => {
@@ -160,6 +162,13 @@ fn validate_binary(binary: &Value, version: Option<&Version>, diagnostics: &mut 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_advice_for_the_directory_that_kubeadm_erases_begins_with_the_default() {
+        let detail = data_dir_error(&parse_data_dir("/var/lib/etcd").unwrap_err()).detail;
+        let (first_advice, _) = detail.split_once("/var/lib/etcd/<cluster>").unwrap();
+        assert!(first_advice.contains("Leave `data_dir` out, unless a disk is mounted there"), "{detail}");
+    }
 
     #[test]
     fn the_advice_for_a_mount_point_stays_on_its_disk() {
