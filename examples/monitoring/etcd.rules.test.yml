@@ -102,7 +102,7 @@ tests:
           - exp_labels: { severity: warning, job: etcd, cluster: main, instance: a1 }
             exp_annotations:
               summary: "The database of etcd on a1 has used 90% of its quota"
-              description: "At the quota the cluster refuses writes. Compact and defragment: see the guide 'When the database is full'."
+              description: "At the quota the cluster refuses writes. Compact and defragment: see the guide 'Repair a full or corrupt database'."
 
   # The quorum is gone.
   - interval: 1m

@@ -136,7 +136,7 @@ groups:
           severity: warning
         annotations:
           summary: "The database of etcd on {{ $labels.instance }} has used {{ $value | humanizePercentage }} of its quota"
-          description: "At the quota the cluster refuses writes. Compact and defragment: see the guide 'When the database is full'."
+          description: "At the quota the cluster refuses writes. Compact and defragment: see the guide 'Repair a full or corrupt database'."
 
       # Any disk of a member's server, since `data_dir` may be anywhere.
       - alert: EtcdDiskFills

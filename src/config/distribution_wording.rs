@@ -58,7 +58,7 @@ impl Distribution {
     /// A reference to the guide that explains how to get renamed data back.
     pub fn recovery_guide_reference(self) -> &'static str {
         match self {
-            Self::Etcd => "the guide \"Renamed data\"",
+            Self::Etcd => "the guide \"Undo a destroy\"",
             Self::K3s => "the guide \"k3s operations\"",
         }
     }
@@ -84,9 +84,7 @@ impl Distribution {
 
     pub(crate) fn lost_servers_advice(self) -> &'static str {
         match self {
-            Self::Etcd => {
-                "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"Quorum loss\"."
-            }
+            Self::Etcd => "If servers are permanently lost, see the guide \"Recover from quorum loss\".",
             Self::K3s => {
                 "If servers are permanently lost, see \"Recover from quorum loss\" in the guide \"k3s operations\"."
             }
@@ -119,7 +117,7 @@ impl Distribution {
 
     pub(crate) fn full_database_advice(self) -> String {
         match self {
-            Self::Etcd => "see the guide \"When the database is full\".".to_owned(),
+            Self::Etcd => "see the guide \"Repair a full or corrupt database\".".to_owned(),
             Self::K3s => format!(
                 "k3s frees space and disarms the alarm when it starts. Run `{}` on one server at a time.",
                 manual_commands::restart("k3s")

@@ -98,7 +98,7 @@ pub(crate) fn alarm(
     });
     let detail = format!(
         "etcd has raised these alarms:{}\n\nWith NOSPACE, the cluster refuses writes: {} With CORRUPT, the members hold different data: \
-         see \"The CORRUPT alarm\" in the guide \"When the database is full\".",
+         see \"The CORRUPT alarm\" in the guide \"Repair a full or corrupt database\".",
         lines.collect::<String>(),
         distribution.full_database_advice()
     );

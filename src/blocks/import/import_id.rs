@@ -153,7 +153,7 @@ fn decode_id_or_identity(
 
 fn decode_json(json: &str, expected_type: &Type, resource_type: &str, example: &str) -> Result<Value, Diagnostics> {
     let parsed = serde_json::from_str(json).map_err(|error| {
-        let problem = format!("{json:?} is not valid JSON ({error}). The import ID has the form {example}. See the guide \"The state was lost\".");
+        let problem = format!("{json:?} is not valid JSON ({error}). The import ID has the form {example}. See the guide \"Rebuild a lost state\".");
         import_error(resource_type, &problem)
     })?;
     decode_json_strictly(&parsed, expected_type).map_err(|error| {

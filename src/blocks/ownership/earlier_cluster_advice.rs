@@ -39,7 +39,7 @@ pub fn keep_existing_cluster_advice(
         "\n\nTake the case that applies:\n\n1. If the Terraform addresses of the cluster's resources changed, write a `moved` block for each resource, and apply:\n\nmoved {{\n  from \
          = {cluster}.<old>\n  to   = {cluster}.<new>\n}}\nmoved {{\n  from = {member}.<old>\n  to   = {member}.<new>\n}}\nmoved {{\n  from \
          = etcd_server.<old>\n  to   = etcd_server.<new>\n}}\n\n2. If the Terraform state was lost, import the cluster: write these blocks, and apply.{ssh_advice} \
-         See the guide \"The state was lost\".\n\nlocals {{\n  to_import = {{\n{entries}  }}\n}}\nimport {{\n  to = {cluster}.<label>\n  id = \
+         See the guide \"Rebuild a lost state\".\n\nlocals {{\n  to_import = {{\n{entries}  }}\n}}\nimport {{\n  to = {cluster}.<label>\n  id = \
          jsonencode({{ name = {name:?}, servers = local.to_import }})\n}}\nimport {{\n  for_each = local.to_import\n  to       = \
          {member}.<label>[each.key]\n  id       = jsonencode({{ cluster = {name:?}, server = each.key, servers = local.to_import }})\n}}"
     )

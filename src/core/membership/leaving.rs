@@ -138,8 +138,8 @@ impl fmt::Display for LeavingRefusal {
             ),
             LeavingRefusal::NoQuorum => write!(f,
                 "no member that responds has a leader, and a member can only be removed while the cluster has a quorum. Bring a quorum back, and apply \
-                 again. {} If most members are permanently lost, see \"Recover from quorum loss\" in the guide \"Quorum loss\", or for k3s in the \
-                 guide \"k3s operations\".\n\nTo destroy the whole cluster, destroy the cluster's resource in the same run. If the cluster's bootstrap was \
+                 again. {} If most members are permanently lost, see the guide \"Recover from quorum loss\", or for k3s \
+                 \"Recover from quorum loss\" in the guide \"k3s operations\".\n\nTo destroy the whole cluster, destroy the cluster's resource in the same run. If the cluster's bootstrap was \
                  interrupted, run `terraform apply` with all members first", Remedy::RepairOthersBeforeRemoval
             ),
             LeavingRefusal::LastMemberOfRetainedCluster => f.write_str(

@@ -182,7 +182,7 @@ impl fmt::Display for RecoveryRefusal {
             ),
             RecoveryRefusal::SurvivorHasNoData => f.write_str(
                 "holds no member data, so the cluster can't be recovered from this server. Name a different server as the survivor. If no server holds \
-                 data, see \"Restore from a snapshot\" in the guide \"Restore\"",
+                 data, see the guide \"Restore from a snapshot\"",
             ),
             RecoveryRefusal::BelongsToOtherCluster(Some(token)) => write!(f, "belongs to a different cluster of the same name, with the token {token:?}. {RESTORED_MACHINES_ADVICE}"),
             RecoveryRefusal::MountPointInsideData(mount_point) => write!(f, "can't have its data renamed: {}", inner_mount::mount_inside_data_advice(mount_point)),
@@ -230,7 +230,7 @@ impl fmt::Display for RecoveryRefusal {
             RecoveryRefusal::SurvivorCannotStart(cause) => write!(
                 f,
                 "can't be the survivor, since its member can't start. {cause} Name a different server as the survivor, or correct the cause and apply \
-                 again. If all members are damaged, see \"Restore the database of a damaged member\" in the guide \"Damaged members\""
+                 again. If all members are damaged, see \"Restore the database of a damaged member\" in the guide \"Repair damaged members\""
             ),
             RecoveryRefusal::QuorumStillHasData { voters_with_data, voters, remedy } => {
                 write!(
@@ -245,7 +245,7 @@ impl fmt::Display for RecoveryRefusal {
                 f.write_str(
                     "If a member other than the survivor can't be repaired, stop its service, move the directory `member` out of its data directory, \
                      and apply with `recovery`. That loses the writes that this member has and the survivor lacks. To keep them, follow \"Restore \
-                     the database of a damaged member\" in the guide \"Damaged members\" instead",
+                     the database of a damaged member\" in the guide \"Repair damaged members\" instead",
                 )
             }
         }

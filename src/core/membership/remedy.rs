@@ -131,7 +131,7 @@ impl DataDamage {
             return format!(
                 "{self} Take a snapshot of each running member, and keep `on_destroy` at `keep_data`. Then: {remedy} Before the join, the apply compares \
                  the data of the running members. If their data differs, the apply stops and says how to continue. See \"Members that hold different \
-                 data\" in the guide \"Damaged members\"."
+                 data\" in the guide \"Repair damaged members\"."
             );
         }
         if others == 0 {
@@ -229,7 +229,7 @@ impl fmt::Display for Remedy {
                 }
                 f.write_str(
                     "If that `recovery` is still there from an earlier outage, it counts as done: remove it, run `terraform apply \
-                     -target='etcd_cluster.<name>'`, and add it again. See \"Recover from quorum loss\" in the guide \"Quorum loss\".",
+                     -target='etcd_cluster.<name>'`, and add it again. See the guide \"Recover from quorum loss\".",
                 )
             }
             Self::RestoreFromDatabaseFile { cluster, server, data_dir } => write!(
@@ -237,7 +237,7 @@ impl fmt::Display for Remedy {
                 "No member has intact data, so the cluster has to be restored. If you have no recent snapshot, create one from this member's database, \
                  which may be intact. It lacks the writes that were only in the write-ahead log, usually those of the last moments. Run on the machine that \
                  runs Terraform:\n\n  umask 077; ssh {server} sudo cat {data_dir}/member/snap/db >{cluster}.raw\n  openssl dgst -sha256 -binary {cluster}.raw \
-                 | cat {cluster}.raw - >{cluster}.db\n\nThen follow \"Restore the database of a damaged member\" in the guide \"Damaged members\"."
+                 | cat {cluster}.raw - >{cluster}.db\n\nThen follow \"Restore the database of a damaged member\" in the guide \"Repair damaged members\"."
             ),
             Self::RestoreFromSnapshot => write!(f, "No server has member data. {ETCD_DATA_LOST_ADVICE}."),
             Self::RotateCas => f.write_str(

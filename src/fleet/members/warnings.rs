@@ -16,8 +16,8 @@ use crate::host::manual_commands;
 use crate::plugin::diagnostics::Diagnostic;
 
 /// The advice for a Terraform state that is older than its cluster.
-pub(crate) const OUTDATED_STATE_ADVICE: &str = "Use the newest state and configuration. If that state is lost, import the cluster into an empty state: see \"A \
-    state that is older than the cluster\" in the guide \"Outdated state\".";
+pub(crate) const OUTDATED_STATE_ADVICE: &str = "Use the newest state and configuration. If that state is lost, import the cluster into an empty state: see the guide \
+    \"Replace an outdated state\".";
 
 pub(crate) fn data_not_compared(
     cluster_name: &str,

@@ -128,7 +128,7 @@ fn the_disaster_recovery_guide_works_as_written() -> Result<()> {
     which.assert_all_blocks_used()?;
 
     // Recovery from a survivor.
-    let mut survivor = PageSection::of_page("docs/guides/quorum-loss.md", "Recover from quorum loss")?;
+    let mut survivor = PageSection::of_page("docs/guides/quorum-loss.md", "Steps")?;
     lab.power_off("b1")?;
     lab.power_off("c1")?;
     eventually("a1 has no leader", || Ok(run_etcdctl(&lab, "a1", "get kept").is_err()))?;
@@ -151,7 +151,7 @@ fn the_disaster_recovery_guide_works_as_written() -> Result<()> {
     lab.power_off("a1")?;
     lab.power_on("c1")?;
     lab.exec("c1", WIPE_CLUSTER_SCRIPT)?.ok()?;
-    let mut founding = PageSection::of_page("docs/guides/restore.md", "Restore from a snapshot")?;
+    let mut founding = PageSection::of_page("docs/guides/restore.md", "Steps")?;
     founding.assert_next_text_in(&reader.plan_text()?)?;
     let file = reader.newest_snapshot(&reader.run_locally(&founding.next_block("shell")?)?)?;
     reader.run_locally(&founding.next_block("shell")?)?;
@@ -168,7 +168,7 @@ fn the_disaster_recovery_guide_works_as_written() -> Result<()> {
 
     // The cluster now has wrong data.
     run_etcdctl(&lab, "a2", "put kept nonsense")?;
-    let mut back = PageSection::of_page("docs/guides/rollback.md", "Roll back to a snapshot")?;
+    let mut back = PageSection::of_page("docs/guides/rollback.md", "Steps")?;
     // These servers take no snapshots of their own.
     back.next_block("shell")?;
     reader.terraform.run_shell_with_ssh(&back.next_block("shell")?.replace("113.11", "113.12"))?;

@@ -1,4 +1,4 @@
-//! Follows the guide "Machines restored from backups".
+//! Follows the guide "Start machines restored from backups".
 
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
@@ -13,7 +13,7 @@ use crate::lab_prefix;
 use crate::messages::advice::advised_cleanup;
 
 const GUIDE_PATH: &str = "docs/guides/restored-machines.md";
-const GUIDE: &str = "\"Machines restored from backups\"";
+const GUIDE: &str = "\"Start machines restored from backups\"";
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const FILES: &str = "etc/etcd/main var/lib/etcd-members/main";
 

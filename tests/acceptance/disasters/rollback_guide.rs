@@ -52,7 +52,7 @@ fn deleted_keys_come_back_from_history_or_by_a_rollback_that_can_be_undone() -> 
     let original = contents()?;
 
     app("del --prefix /app/")?;
-    let mut history = PageSection::of_page("docs/guides/deleted-keys.md", "Get deleted keys back")?;
+    let mut history = PageSection::of_page("docs/guides/deleted-keys.md", "Steps")?;
     let changes = terraform.run_shell_with_ssh(&history.next_block("shell")?)?;
     let (mistake, _) = changes.lines().find_map(|line| line.split_once(" deleted ")).context(changes.clone())?;
     let before = (mistake.parse::<u64>()? - 1).to_string();
@@ -60,7 +60,7 @@ fn deleted_keys_come_back_from_history_or_by_a_rollback_that_can_be_undone() -> 
     history.assert_all_blocks_used()?;
     ensure!(contents()? == original);
 
-    let mut rollback = PageSection::of_page("docs/guides/rollback.md", "Roll back to a snapshot")?;
+    let mut rollback = PageSection::of_page("docs/guides/rollback.md", "Steps")?;
     let file = run_on(&lab, "a1", "ls /var/lib/etcd-snapshots/main | tail -n 1")?;
     app("del --prefix /app/")?;
     terraform.run_shell_with_ssh(&rollback.next_block("shell")?.replace(EXAMPLE_FILE, file.trim()))?;

@@ -1,4 +1,4 @@
-//! Follows the guide "Without Terraform" exactly, with RBAC on.
+//! Follows the guide "Repair without Terraform" exactly, with RBAC on.
 
 use anyhow::{Result, ensure};
 use etcd_lab::LabSpec;

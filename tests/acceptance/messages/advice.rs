@@ -230,7 +230,7 @@ fn advice_for_a_lost_quorum_works() -> Result<()> {
     for host in ["b1", "c1"] {
         run_on(&lab, host, "systemctl stop etcd-main; rm -r /var/lib/etcd-members/main/member")?;
     }
-    let guide = "\"Recover from quorum loss\" in the guide \"Quorum loss\"";
+    let guide = "the guide \"Recover from quorum loss\"";
     user.assert_refused(&count(&THREE_HOSTS, 20002)?, &["Code: member-no-cluster", guide])?;
     user.assert_refused(&count(&THREE_HOSTS, 20002)?.members_on(&["b1", "c1"]), &["Member a1 can't leave"])?;
     let recovering = |hosts: &[&str], lost: &str, words: &str| -> Result<Configuration> {
@@ -319,7 +319,7 @@ fn advice_for_a_refused_bootstrap_works() -> Result<()> {
     for host in ["b1", "c1"] {
         run_on(&lab, host, "rm /etc/etcd/main/founding-permit")?;
     }
-    user.assert_refused(&usual, &["\"Recover from quorum loss\" in the guide \"Quorum loss\""])?;
+    user.assert_refused(&usual, &["the guide \"Recover from quorum loss\""])?;
     let words = "Recover main from a1, and lose the writes that only other members had";
     let recovery = format!("{{ survivor = \"a1\", lost = [], accept_data_loss = {} }}", hcl_string(words));
     user.terraform.write_file("main.tf", &usual.with_cluster("recovery", recovery).render())?;

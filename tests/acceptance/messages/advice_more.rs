@@ -63,7 +63,7 @@ fn advice_for_a_refused_recovery_works() -> Result<()> {
     // The same once more, where `recovery` was left in the configuration; and b1 has what another cluster left there.
     wipe_member_data(&lab, &["a1", "b1"])?;
     run_on(&lab, "b1", "mkdir -p /var/lib/etcd-members/main/member/wal; echo other >/etc/etcd/main/token")?;
-    user.assert_refused(&from_c1, &["\"Recover from quorum loss\" in the guide \"Quorum loss\""])?;
+    user.assert_refused(&from_c1, &["the guide \"Recover from quorum loss\""])?;
     user.terraform.write_file("main.tf", &usual.render())?;
     user.terraform.apply_expecting_failure()?;
     let (output, _) = user.assert_refused(
@@ -167,7 +167,7 @@ fn advice_about_snapshots_works() -> Result<()> {
     wipe_member_data(&lab, &THREE_HOSTS)?;
     user.assert_refused(
         &with_recovery(&usual, "a1", &[]),
-        &["Server a1 holds no member data", "see \"Restore from a snapshot\" in the guide"],
+        &["Server a1 holds no member data", "see the guide \"Restore from a snapshot\""],
     )?;
     user.terraform.write_file("main.tf", &usual.render())?;
     user.terraform.destroy().context("the guide's second step")?;

@@ -1,4 +1,4 @@
-//! Follows the guide "The state was lost" exactly, with the README's configuration.
+//! Follows the guide "Rebuild a lost state" exactly, with the README's configuration.
 
 use anyhow::{Result, ensure};
 use etcd_lab::{Lab, LabSpec, cache_dir};

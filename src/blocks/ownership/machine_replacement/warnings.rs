@@ -70,7 +70,7 @@ fn list_sentence(introduction: &str, servers: &[String]) -> String {
 
 fn describe_quorum_risk(risk: &MachineReplacementQuorumRisk) -> String {
     let repair_advice = if risk.quorum_is_lost_already {
-        " The cluster has no quorum now. First bring its members back, or follow \"Recover from quorum loss\" in the guide \"Quorum loss\"."
+        " The cluster has no quorum now. First bring its members back, or follow the guide \"Recover from quorum loss\"."
             .to_owned()
     } else if risk.servers_with_member_down.is_empty() {
         String::new()

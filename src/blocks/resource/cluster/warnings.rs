@@ -154,7 +154,7 @@ pub(crate) fn restore_ignored(cluster_data_is_lost: bool) -> Diagnostic {
             .at(CLUSTER.restore())
     } else {
         let detail = "The cluster is already bootstrapped, and keeps its current data. `restore` takes effect only when a cluster is \
-            created. To replace the data with a snapshot, see \"Roll back to a snapshot\" in the guide \"Rollback\".";
+            created. To replace the data with a snapshot, see the guide \"Roll back to a snapshot\".";
         Diagnostic::warning("restore-ignored", "Nothing is restored", detail).at(CLUSTER.restore())
     }
 }
@@ -260,7 +260,7 @@ pub(crate) fn recovery_leaves_quorum(cluster: &str, lost_servers: Option<Vec<&st
         "{subject} a quorum of the old cluster. If they come back, they stop themselves only once they reach the new cluster. \
          Until then they accept writes from your clients, which the new cluster never gets. Delete those machines, or run this \
          as root on each of them before clients can reach it:\n\n  {}\n\nIf you can do neither, rotate the CAs after the recovery \
-         (`tls.ca_rotation`). See \"Shut the old members out\" in the guide \"Quorum loss\".",
+         (`tls.ca_rotation`). See \"Shut the old members out\" in the guide \"Recover from quorum loss\".",
         crate::host::manual_commands::stop_and_disable_on_any_init_system(&[format!("etcd-{cluster}")])
     );
     Diagnostic::warning("recovery-leaves-quorum", "The old machines could form a second cluster", detail)

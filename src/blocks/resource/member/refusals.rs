@@ -120,9 +120,10 @@ pub(crate) fn version_cannot_bump_revision(version: Version) -> Diagnostic {
 pub(crate) fn quota_below_size(quota_bytes: u64, size_bytes: u64, size_is_of_snapshot_to_restore: bool) -> Diagnostic {
     let (subject, alternative) = match size_is_of_snapshot_to_restore {
         true => ("snapshot to restore", ""),
-        false => {
-            ("member's database", " To shrink the database first, follow the guide \"When the database is full\".")
-        }
+        false => (
+            "member's database",
+            " To shrink the database first, follow the guide \"Repair a full or corrupt database\".",
+        ),
     };
     let detail = format!(
         "The {subject} has {size_bytes} bytes, and the quota would be {quota_bytes}. The whole cluster would refuse writes. This step changed nothing. Set \

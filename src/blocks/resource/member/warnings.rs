@@ -231,7 +231,7 @@ pub(crate) fn founded_beside_snapshots(cluster: &str, snapshot_file: &str) -> Di
     let detail = format!(
         "The bucket has snapshots of another cluster with this name, such as {snapshot_file}. Nothing was restored from them, and this \
          cluster deletes none of them. If you meant to restore, run `terraform destroy`, set `restore` of the etcd_cluster, and apply \
-         again. See \"Restore from a bucket\" in the guide \"All servers are lost\"."
+         again. See \"Restore from a bucket\" in the guide \"Rebuild after losing all servers\"."
     );
     Diagnostic::warning("founded-beside-snapshots", format!("Cluster {cluster} was bootstrapped empty"), detail)
         .at(MEMBER.snapshots().s3())
@@ -393,8 +393,8 @@ pub(super) fn degraded_health_warning(server: &str, warnings: &[HealthWarning]) 
 fn restored_voter_advice(is_voter: bool) -> &'static str {
     match is_voter {
         true => {
-            " If these machines were restored from backups, don't wait: the leader may overwrite the newest data. See the guide \"Machines restored \
-             from backups\"."
+            " If these machines were restored from backups, don't wait: the leader may overwrite the newest data. See the guide \
+             \"Start machines restored from backups\"."
         }
         false => "",
     }

@@ -72,7 +72,7 @@ impl fmt::Display for BootstrapRefusal {
                 "holds the data of an etcd member in {directory}, and nothing on the server says which cluster the data belongs to. A cluster is \
                  bootstrapped only on servers without data. To move the data aside, run on the server as root:\n  mv -T {directory} \
                  {directory}.removed-$(date -u +%Y%m%dT%H%M%SZ) || mv -T {directory}/member {directory}/member.removed-$(date -u +%Y%m%dT%H%M%SZ)\nIf \
-                 you need the data, see \"Recover data that was moved aside\" in the guide \"Renamed data\". If you don't need it, apply again"
+                 you need the data, see \"Recover data that was moved aside\" in the guide \"Undo a destroy\". If you don't need it, apply again"
             ),
             BootstrapRefusal::DataDiskUnmounted(mount_point) => write!(f, "can't bootstrap the cluster: {}", unmounted_disk::unmounted_disk_advice(mount_point)),
             BootstrapRefusal::BelongsToOtherCluster(token) => write!(
@@ -91,7 +91,7 @@ impl fmt::Display for BootstrapRefusal {
             ),
             BootstrapRefusal::BootstrapPermitLost => f.write_str(
                 "has lost its one-time bootstrap permit, and its member never got any data. The other members have data, but are too few for a quorum. \
-                 Recover the cluster from one of those members: see \"Recover from quorum loss\" in the guide \"Quorum loss\"",
+                 Recover the cluster from one of those members: see the guide \"Recover from quorum loss\"",
             ),
         }
     }

@@ -6,7 +6,7 @@ pub const ETCD_DATA_LOST_ADVICE: &str = "Take the first case that applies:\n\n\
     2. If the data is on volumes, mount them, and apply again.\n\
     3. If a rollback was interrupted, put its `recovery` back, and apply: the previous data is in \
     `member.before-<time>` in the data directories.\n\
-    4. If you have a snapshot, follow \"Roll back to a snapshot\" in the guide \"Rollback\", which keeps \
+    4. If you have a snapshot, follow the guide \"Roll back to a snapshot\", which keeps \
     the CAs.\n\
     5. Otherwise replace the cluster with a new one, which gets a new ID and new CAs:\n\n  terraform apply -replace=etcd_cluster.<name>\n\n\
     To restore the new cluster from a snapshot, first add `restore = { snapshot_file = \"<file>\" }` to the \
@@ -21,4 +21,4 @@ pub const K3S_DATA_LOST_ADVICE: &str = "Take the first case that applies:\n\n\
 
 /// For each message that takes the state, or a minority of the members, for the outdated side.
 pub const RESTORED_MACHINES_ADVICE: &str = "If machines were restored from backups, the majority may be the outdated side: before you change \
-    anything, see the guide \"Machines restored from backups\"";
+    anything, see the guide \"Start machines restored from backups\"";

@@ -95,7 +95,7 @@ impl fmt::Display for HealthProblem {
             ),
             Self::Alarm { server, alarm } => write!(
                 f,
-                "{server}: the alarm {alarm} is raised; the guide \"When the database is full\" has the repair for NOSPACE \
+                "{server}: the alarm {alarm} is raised; the guide \"Repair a full or corrupt database\" has the repair for NOSPACE \
                 and for CORRUPT"
             ),
             Self::AlarmOfMemberOutsideConfiguration { member, alarm } => write!(
@@ -105,7 +105,7 @@ impl fmt::Display for HealthProblem {
             Self::DatabaseNearlyFull(server, percent) => write!(
                 f,
                 "{server}: its database has reached {percent}% of the quota; at 100% etcd refuses writes. Compact and defragment the database: see the guide \
-                 \"When the database is full\""
+                 \"Repair a full or corrupt database\""
             ),
             Self::CertificateExpiry { server, kind, days } if *days < 0 => {
                 write!(f, "{server}: its certificate for {kind} has expired; `terraform apply` issues a new one")

@@ -40,7 +40,7 @@ impl fmt::Display for SnapshotRefusal {
         match self {
             SnapshotRefusal::NoMemberResponds => {
                 f.write_str("none of the cluster's members responds. Start them, and try again: a member that has just started responds only once a \
-                    quorum is running. If most members are permanently lost, see \"Recover from quorum loss\" in the guide \"Quorum loss\"")
+                    quorum is running. If most members are permanently lost, see the guide \"Recover from quorum loss\"")
             }
             SnapshotRefusal::NoQuorum(names) => write!(
                 f,

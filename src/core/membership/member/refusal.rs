@@ -189,7 +189,7 @@ impl fmt::Display for MemberRefusal {
                 "the member runs, but its write-ahead log (WAL) was deleted, so it can't start again. Take a snapshot now, and don't restart or reboot \
                  several members. With three healthy voting members or more, restart the service of one such member and apply: it joins again. Apply \
                  until all members are healthy, and repeat that with the next one. With fewer, restore that snapshot. See \"A running member has lost \
-                 its WAL\" in the guide \"Damaged members\"",
+                 its WAL\" in the guide \"Repair damaged members\"",
             ),
             MemberRefusal::QuorumLostAtNewAddresses => f.write_str(
                 "the cluster had a quorum when this apply began, and has none now that its members dial each other at the new addresses. It accepts no \
@@ -244,8 +244,8 @@ impl fmt::Display for MemberRefusal {
             MemberRefusal::NoClusterToJoin => write!(f,
                 "this server has neither member data nor a one-time bootstrap permit. No other member that responds has a leader, so there is no cluster to \
                  join. Bootstrapping the cluster again could lose data. If the old machines still exist, put their addresses back. Bring the other members back, and apply again. {declare} If most members have \
-                 permanently lost their data, recover from a member that still has its data. See \"Recover from quorum loss\" in the guide \
-                 \"Quorum loss\"",
+                 permanently lost their data, recover from a member that still has its data. See the guide \
+                 \"Recover from quorum loss\"",
             ),
             MemberRefusal::AllDataLost => write!(
                 f,
@@ -256,7 +256,7 @@ impl fmt::Display for MemberRefusal {
                 f,
                 "the member's data is gone, so the old member has to be removed from the cluster before this server can join again. Without the old \
                  member, {healthy_other_voters} of {other_voters} voting members would be healthy, and {} are needed for a quorum. Bring the other members back, and apply \
-                 again. {declare} If their data is permanently lost too, see \"Recover from quorum loss\" in the guide \"Quorum loss\"",
+                 again. {declare} If their data is permanently lost too, see the guide \"Recover from quorum loss\"",
                 quorum(*other_voters)
             ),
             MemberRefusal::TooFewHealthyToAddMember { voters, healthy_voters } => write!(

@@ -201,7 +201,7 @@ impl ClusterLife<'_> {
         Ok(())
     }
 
-    /// The steps of "Restore from a snapshot" in the guide on disaster recovery, on the old servers.
+    /// The steps of the guide "Restore from a snapshot", on the old servers.
     fn prepare_restore(&mut self) -> Result<()> {
         let snapshot = self.snapshot.as_ref().context("no snapshot")?;
         self.history.stop_and_check()?;

@@ -95,6 +95,6 @@ impl fmt::Display for DataDivergence {
         {
             write!(f, "\n  {}", self.command_to_trust_group_and_replace_rest(group))?;
         }
-        f.write_str("\n\nSee \"Members that hold different data\" in the guide \"Damaged members\"")
+        f.write_str("\n\nSee \"Members that hold different data\" in the guide \"Repair damaged members\"")
     }
 }
