@@ -76,8 +76,8 @@ fn every_environment_variable_is_on_the_providers_page() {
 /// Where GitHub shows the repository's files.
 const GITHUB_FILES_URL: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/blob/main/");
 
-/// The pages for people who work on the provider, which the registries don't show.
-const NOT_IN_THE_REGISTRY: [&str; 2] = ["docs/architecture.md", "docs/benchmarks.md"];
+/// The pages that the registries don't show.
+const NOT_IN_THE_REGISTRY: [&str; 3] = ["docs/architecture.md", "docs/benchmarks.md", "docs/earlier-builds.md"];
 
 /// The registries show pages of `docs/` and nothing else of the repository, and no pictures of it. Only a link within
 /// one directory is the same for both and for GitHub: OpenTofu's may keep `.md` in a path with a slash, and the URL of

@@ -8,7 +8,7 @@ use terraform_provider_etcd::provider::provider;
 
 use crate::terraform::{Workspace, combined_output};
 
-/// Each has its upgrade step in the changelog or in provider-upgrades.md.
+/// Each has its upgrade step in the changelog or in `docs/earlier-builds.md`.
 const DOCUMENTED_BREAKS: [&str; 5] = [
     ".data_source_schemas.etcd_keys.block.attributes.values: became sensitive",
     ".data_source_schemas.etcd_keys.block.attributes.values_base64: became sensitive",
