@@ -146,7 +146,7 @@ fn the_module_takes_the_five_steps_before_production() -> Result<()> {
     take_and_copy_snapshot(&lab)?;
     check_trial_restore(&lab, &store, &identity)?;
 
-    let health = PageSection::of_page("docs/guides/get-started.md", "Before production")?.next_block("shell")?;
+    let health = PageSection::of_page("docs/guides/production.md", "After the first apply")?.next_block("shell")?;
     run_on(&lab, "b1", &format!("set -e\n{health}curl -s http://10.0.0.11:2381/metrics | grep 'has_leader 1'"))?;
     replace_a_machine(&lab, &terraform)?;
     check_refused_reboot_stays_planned(&lab, &terraform)
