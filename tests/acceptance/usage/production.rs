@@ -1,5 +1,5 @@
-//! The module `cluster` goes from its README's text through "Before production", behind the README's firewall and with
-//! its SSH settings.
+//! The guide "Production" is followed with its own file, and with the module `cluster`. The servers have the README's
+//! firewall and SSH settings.
 
 use anyhow::{Context as _, Result, ensure};
 use etcd_lab::{Lab, LabSpec, cache_dir, private_key_file};
@@ -8,7 +8,7 @@ use crate::changes::instances::{with_fake_cloud, write_instances};
 use crate::disasters::bucket::take_and_copy_snapshot;
 use crate::harness::doc_page::PageSection;
 use crate::harness::etcd_version::README_ETCD_VERSION;
-use crate::harness::observe::{assert_one_cluster, run_etcdctl, run_on};
+use crate::harness::observe::{assert_one_cluster, eventually, run_etcdctl, run_on};
 use crate::harness::reinstall::{HostKey, reinstall};
 use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, generate_age_key};
 use crate::harness::terraform::Terraform;
@@ -16,6 +16,7 @@ use crate::harness::unpacked_packages;
 use crate::lab_prefix;
 
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
+const GUIDE_PATH: &str = "docs/guides/production.md";
 const CLIENTS_HCL: &str = r#"
 variable "secret" { ephemeral = true }
 resource "etcd_key" "known" {
@@ -86,6 +87,73 @@ pub(crate) fn readme_usage_hcl(more: &str) -> Result<String> {
     ))
 }
 
+/// The file of the guide "Production", with the lab's etcd, store and instances.
+fn production_hcl(store: &S3Server) -> Result<String> {
+    let server = "server   = each.key\n";
+    let mut text = PageSection::of_page(GUIDE_PATH, "A complete configuration")?
+        .next_block("terraform")?
+        .replace(server, &format!("{server}binary = {{ host_path = \"/opt/etcd/{README_ETCD_VERSION}\" }}\n"))
+        .replace("endpoint       = \"https://s3.eu-central-1.amazonaws.com\"", &store.endpoint_arguments)
+        .replace("\"eu-central-1\"", "\"us-east-1\"");
+    ensure!(text.contains(&store.endpoint_arguments), "the file does not use the lab's store: {text}");
+    for host in THREE_HOSTS {
+        text = text.replace(
+            &format!("{host} = {{ instance_id = null"),
+            &format!("{host} = {{ instance_id = terraform_data.instance[{host:?}].id"),
+        );
+    }
+    Ok(text)
+}
+
+/// Checks that the client `app` can write below `/app/` and nowhere else, with the README's commands.
+fn check_client_is_restricted(terraform: &Terraform<'_>) -> Result<()> {
+    let connect = PageSection::of_page("README.md", "First cluster")?.last_block("shell")?;
+    let connect = format!("PATH=$PATH:{}/etcd/{README_ETCD_VERSION}\n{connect}", cache_dir().display());
+    // A write fails while the leader timer moves the leadership.
+    eventually("the client writes its own key", || {
+        terraform.run_shell(&connect.replace("put greeting", "put /app/greeting"))?.ok().map(|_| true)
+    })?;
+    eventually("the client is denied another key", || {
+        Ok(terraform.run_shell(&connect)?.stderr.contains("permission denied"))
+    })
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn the_production_guide_works_as_written() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("prod-guide")).only_hosts(&THREE_HOSTS).start()?;
+    THREE_HOSTS.iter().try_for_each(|host| prepare_host(&lab, host))?;
+    let store = S3Server::start(&lab)?;
+    let (_, recipient) = generate_age_key()?;
+    let mut terraform = module_work_dir(&lab)?;
+    terraform.set_environment("TF_VAR_age_public_key", &recipient);
+    terraform.set_environment("TF_VAR_s3_access_key", "store-id");
+    terraform.set_environment("TF_VAR_s3_secret_key", SECRET_ACCESS_KEY);
+    write_instances(&lab, &terraform, "one", "")?;
+    terraform.converge(&production_hcl(&store)?)?;
+    assert_one_cluster(&lab, &THREE_HOSTS)?;
+    check_client_is_restricted(&terraform)?;
+
+    let commands = PageSection::of_page(GUIDE_PATH, "After the first apply")?.next_block("shell")?;
+    for host in THREE_HOSTS {
+        eventually("the guide's commands succeed", || {
+            run_on(&lab, host, &format!("set -e\n{commands}")).map(|_| true)
+        })?;
+        eventually("an encrypted snapshot is in the bucket", || {
+            Ok(store.snapshot_names(&format!("etcd/{host}")).iter().any(|name| name.ends_with(".db.age")))
+        })?;
+        let metrics_url = format!("http://{}:2381/metrics", lab.private_address(host)?);
+        run_on(&lab, host, &format!("curl -s {metrics_url} | grep etcd_server_has_leader"))?;
+        run_on(&lab, host, "systemctl is-enabled etcd-leader@main.timer")?;
+    }
+
+    terraform.run_with_codes("plan", &["-destroy"])?.expect_refusal("cluster-deletion-protected", &[])?;
+    // A new image replaces all instances.
+    write_instances(&lab, &terraform, "two", "")?;
+    terraform.run_with_codes("plan", &[])?.expect_refusal("machines-protected", &[])?;
+    Ok(())
+}
+
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_module_passes_on_its_inputs_and_is_imported_as_its_readme_says() -> Result<()> {
@@ -146,7 +214,7 @@ fn the_module_takes_the_five_steps_before_production() -> Result<()> {
     take_and_copy_snapshot(&lab)?;
     check_trial_restore(&lab, &store, &identity)?;
 
-    let health = PageSection::of_page("docs/guides/production.md", "After the first apply")?.next_block("shell")?;
+    let health = PageSection::of_page(GUIDE_PATH, "After the first apply")?.next_block("shell")?;
     run_on(&lab, "b1", &format!("set -e\n{health}curl -s http://10.0.0.11:2381/metrics | grep 'has_leader 1'"))?;
     replace_a_machine(&lab, &terraform)?;
     check_refused_reboot_stays_planned(&lab, &terraform)
