@@ -151,7 +151,9 @@ fn pages_of_the_registry_have_front_matter() {
 fn links_between_files_resolve() {
     let mut pages = files_with_suffix("docs", ".md");
     pages.extend(files_with_suffix("examples", ".md"));
-    pages.extend(["README.md", "CHANGELOG.md"].map(|name| repository_root().join(name)));
+    pages.extend(
+        ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(|name| repository_root().join(name)),
+    );
     let mut broken = Vec::new();
     for page in pages {
         let text = read(&page);
