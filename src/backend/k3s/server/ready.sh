@@ -38,7 +38,7 @@ if [ "$state" != active ]; then
     tell_each log "$last_words"
     case $last_words in
       *'encrypted with different token'*) tell cause other-token ;;
-      *'no bootstrap data found in datastore'*) tell cause no-bootstrap-data ;;
+      *'no bootstrap data found in datastore'* | *'failed to read consistent index'*) tell cause no-bootstrap-data ;;
     esac
   else
     own=$(service_output k3s.service 2000 | cut -c 1-400)
