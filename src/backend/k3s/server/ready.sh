@@ -1,14 +1,9 @@
-# Waits some seconds for k3s to be ready. Tells its state, and the end of its log where it can't become so. Given: settle (seconds), and
-# creates_flannel (yes if an interface of flannel can only come from this start).
+# Tells whether k3s is ready, and the end of its log if it has failed. The caller repeats this, since a server has one shell, which the next
+# server needs in order to join. Given: settle (seconds), creates_flannel (yes if an interface of flannel can only come from this start), and
+# is_last (yes if the caller's time is up).
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
-tries=0
-while [ $tries -lt 40 ]; do
-  state=$(service_value ActiveState k3s.service)
-  restarts=$(service_value NRestarts k3s.service)
-  if [ "$state" = active ] || [ "$state" = failed ] || [ "$restarts" -ge 4 ]; then break; fi
-  tries=$((tries + 1))
-  sleep 0.25
-done
+state=$(service_value ActiveState k3s.service)
+restarts=$(service_value NRestarts k3s.service)
 # k3s says that it is ready before its agent has started flannel, whose failure ends it.
 if [ "$state" = active ] && [ "$settle" -gt 0 ]; then
   process=$(service_value MainPID k3s.service)
@@ -25,7 +20,7 @@ if [ "$state" = active ] && [ "$settle" -gt 0 ]; then
 fi
 tell unit.ActiveState "$state"
 tell unit.NRestarts "$restarts"
-if [ "$state" != active ]; then
+if [ "$state" != active ] && { [ "$state" = failed ] || [ "$restarts" -ge 4 ] || [ "$is_last" = yes ]; }; then
   # A healthy k3s logs errors all the time, so one that has exited is explained by the last words of that start alone.
   last_words=
   if [ "$state" = failed ] || [ "$restarts" -gt 0 ]; then

@@ -142,13 +142,15 @@ impl<'a> K3sServerApplyContext<'a> {
             .line("remove_files \"$etc/restart-pending\" \"$etc/joining-permit\"")
             .include(PRIVILEGE_FUNCTIONS)
             .write_file(&root_only_one_line_file(format!("{etc}/founded"), self.server.cluster.id()));
-        let await_ready = Script::new("waiting for k3s")
-            .set("settle", if self.server.runs_agent() { "10" } else { "0" })
-            .set("creates_flannel", if self.start_creates_flannel.get() == Some(&true) { "yes" } else { "no" })
-            .line(include_str!("ready.sh"));
         let mut start_watch = StartWatch::new(&self.deadline);
         loop {
-            let output = host.run_checked(&await_ready).await?;
+            let is_last = self.time_remaining() < READY_POLL_INTERVAL;
+            let check_ready = Script::new("waiting for k3s")
+                .set("settle", if self.server.runs_agent() { "10" } else { "0" })
+                .set("creates_flannel", if self.start_creates_flannel.get() == Some(&true) { "yes" } else { "no" })
+                .set("is_last", if is_last { "yes" } else { "no" })
+                .line(include_str!("ready.sh"));
+            let output = host.run_checked(&check_ready).await?;
             if UnitProperties::for_main_unit(&output).is_active() {
                 let options: Vec<String> =
                     host.run_checked(&write_marker).await?.values("unknown").map(to_single_line).collect();
@@ -159,7 +161,7 @@ impl<'a> K3sServerApplyContext<'a> {
             }
             start_watch.observe_if_due(Box::pin(self.observe_and_report_start(host))).await;
             let failed = install::service_has_failed(&output);
-            if failed || self.time_remaining() < READY_POLL_INTERVAL {
+            if failed || (is_last && self.time_remaining() < READY_POLL_INTERVAL) {
                 let failure_description = match failed {
                     true => "keeps exiting".to_owned(),
                     false => "is running, but did not become ready in time (`timeouts.create` and `timeouts.update` set how long to wait)".to_owned(),
