@@ -96,6 +96,8 @@ fn warnings() {
         warnings::link_keys_due(server),
         warnings::authority_shared(given("reason"), Severity::Warning),
         warnings::authority_of_unknown_issuer(&client_ca, &peer_ca),
+        warnings::authority_with_issuer(&client_ca, &peer_ca, Severity::Warning),
+        warnings::authority_is_intermediate(&client_ca),
         warnings::snapshot_streamed(server, "<reason>"),
         warnings::snapshot_may_be_old(server, 4711),
         warnings::bastion_relay_may_change("home", server, given("advice")),

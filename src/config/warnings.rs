@@ -390,6 +390,46 @@ pub(crate) fn authority_shared(reason: String, severity: Severity) -> Diagnostic
     Diagnostic { severity, ..diagnostic }.at(CLUSTER.tls().client_ca_certificate())
 }
 
+pub(crate) fn authority_with_issuer(ca: &CertificateInfo, issuer: &CertificateInfo, severity: Severity) -> Diagnostic {
+    let rotation =
+        if severity == Severity::Error { "" } else { " On a running cluster, that begins a rotation of the CA." };
+    let detail = format!(
+        "The CA {} comes with its issuer {}, so the members accept every certificate that leads to that issuer. Remove the issuer's \
+         certificate from this attribute, and apply.{rotation} Clients that use OpenSSL need the root in their own CA file.",
+        ca.subject, issuer.subject
+    );
+    let diagnostic =
+        Diagnostic::warning("authority-with-issuer", "The members would trust the issuer of your CA", detail);
+    Diagnostic { severity, ..diagnostic }
+}
+
+pub(crate) fn authority_is_intermediate(ca: &CertificateInfo) -> Diagnostic {
+    let detail = format!(
+        "The client CA {} was signed by {}. Clients that use OpenSSL, such as Patroni and Node.js, verify a member only up to a root. Append \
+         the rest of the chain to `ca_pem` in their own CA file. Don't add it to `client_ca_certificate`.",
+        ca.subject, ca.issuer
+    );
+    Diagnostic::warning("authority-is-intermediate", "Some clients need the root of your client CA", detail)
+}
+
+/// `days_left` is `None` once the CA has expired. It is never an error, since the cluster does not need this CA.
+pub(crate) fn extra_client_ca_expires(subject: &str, expiry: &str, days_left: Option<i64>) -> Diagnostic {
+    let advice = "List its successor in `tls.extra_client_cas`, and apply. Remove this CA once its clients have new certificates.";
+    let warning = match days_left {
+        Some(days) => {
+            let detail = format!(
+                "The CA {subject} expires at {expiry}, in {days} days. Its clients are locked out then. {advice}"
+            );
+            Diagnostic::warning("authority-expires-soon", "A CA expires soon", detail)
+        }
+        None => {
+            let detail = format!("The CA {subject} expired at {expiry}. Its clients are locked out. {advice}");
+            Diagnostic::warning("authority-expired", "A CA has expired", detail)
+        }
+    };
+    warning.at(CLUSTER.tls().extra_client_cas())
+}
+
 pub(crate) fn authority_of_unknown_issuer(client_ca: &CertificateInfo, peer_ca: &CertificateInfo) -> Diagnostic {
     let detail = format!(
         "{} signed {}, the client CA. The configuration does not include the certificate of {}. If {}, the peer CA, signed that \

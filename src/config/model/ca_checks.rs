@@ -8,8 +8,7 @@ use crate::config::refusals::{self};
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, CaModel, TLS};
 use crate::config::warnings;
 use crate::etcd::certificates::{
-    Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, ca_suitability, count_certificates, parse,
-    parse_all,
+    Ca, CertificateError, CertificateInfo, LeafRequest, PrivateKeyPem, ca_suitability, parse, parse_all,
 };
 use crate::etcd::version::MinorVersion;
 use crate::input::{find_common_mistake_in_key_text, normalize_whitespace};
@@ -96,7 +95,37 @@ fn check_ca(
         let refusal = check_ca_by_issuing_test_certificate(kind, pem, planned, now);
         diagnostics.extend(refusal.map(|refusal| refusal.at(path)));
     }
+    diagnostics.extend(
+        check_issuer(prior, planned, kind, &bundle).map(|finding| finding.at(CLUSTER.tls().to_path().join(attribute))),
+    );
     Some(bundle)
+}
+
+/// Reports an intermediate CA that comes with its issuer, or a new one whose issuer the clients need.
+fn check_issuer(
+    prior: &Value,
+    planned: &Value,
+    kind: Field<CaModel>,
+    bundle: &[CertificateInfo],
+) -> Option<Diagnostic> {
+    let (signer, others) =
+        bundle.split_first().filter(|(signer, _)| signer.is_ca && !signer.names_as_issuer(signer))?;
+    let in_state = [CA.certificate(), CA.next_certificate()].map(|field| ca_in_state(prior, kind).known(field));
+    let is_in_state = |ca: &CertificateInfo| {
+        in_state
+            .iter()
+            .flatten()
+            .flat_map(|pem| parse_all(pem).unwrap_or_default())
+            .any(|known| known.fingerprint == ca.fingerprint)
+    };
+    let Some(issuer) = others.iter().find(|other| signer.names_as_issuer(other)) else {
+        let is_new_to_clients = kind == CLUSTER_CAS.client() && !bundle.iter().all(is_in_state);
+        return is_new_to_clients.then(|| warnings::authority_is_intermediate(signer));
+    };
+    // A cluster that has this chain has to stay manageable, and to come back from its snapshot.
+    let is_restore = prior.is_null() && !planned.get(CLUSTER.restore()).is_null();
+    let runs_on = is_restore || (is_in_state(signer) && is_in_state(issuer));
+    Some(warnings::authority_with_issuer(signer, issuer, if runs_on { Severity::Warning } else { Severity::Error }))
 }
 
 /// Refuses a new CA if etcd would reject the certificates that it signs. If the servers are not known yet, the plan
@@ -199,6 +228,13 @@ pub(crate) fn check_ca_validity(
     Diagnostics::new()
 }
 
+/// Warns of a CA in `tls.extra_client_cas` that expires soon, or has expired.
+pub(crate) fn check_extra_ca_expiry(ca: &CertificateInfo, now: OffsetDateTime) -> Option<Diagnostic> {
+    let left = Some(ca.not_after - now).filter(|left| *left < EXPIRY_WARNING_PERIOD)?;
+    let expiry = ca.not_after.format(&Rfc3339).unwrap_or_default();
+    Some(warnings::extra_client_ca_expires(&ca.subject, &expiry, left.is_positive().then(|| left.whole_days())))
+}
+
 /// Reports a peer CA and a client CA that are the same, or of which one signed the other. Members trust every
 /// certificate of a bundle, and what those signed: Go treats an intermediate one as a root.
 pub(crate) fn check_cas_are_separate(
@@ -243,14 +279,14 @@ fn warn_if_client_ca_may_chain_to_peer_ca(peer_cas: &[CertificateInfo], client_c
     warnings::authority_of_unknown_issuer(client_ca, peer_ca).into()
 }
 
-/// Whether two PEM texts hold the same certificate, even if the texts differ: a file may have comments or a different
+/// Whether two PEM texts hold the same certificates, even if the texts differ: a file may have comments or a different
 /// ending.
 pub(crate) fn is_same_certificate(prior_pem: Option<&str>, configured_pem: &str) -> bool {
-    let fingerprint = |text: &str| parse(text).ok().map(|info| info.fingerprint);
-    let is_single = count_certificates(configured_pem) < 2;
+    let fingerprints =
+        |text: &str| Some(Vec::from_iter(parse_all(text).ok()?.into_iter().map(|info| info.fingerprint)));
     prior_pem.is_some_and(|prior_pem| {
         normalize_whitespace(prior_pem) == normalize_whitespace(configured_pem)
-            || (is_single && fingerprint(prior_pem).is_some_and(|digest| Some(digest) == fingerprint(configured_pem)))
+            || fingerprints(prior_pem).is_some_and(|prior| Some(prior) == fingerprints(configured_pem))
     })
 }
 

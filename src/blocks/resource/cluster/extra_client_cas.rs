@@ -1,6 +1,7 @@
 //! The checks of `tls.extra_client_cas`.
 
-use crate::config::model::ca_checks::check_cas_are_separate;
+use crate::ambient::clock;
+use crate::config::model::ca_checks::{check_cas_are_separate, check_extra_ca_expiry};
 use crate::config::schema::cluster::CLUSTER;
 use crate::etcd::certificates::{CertificateInfo, parse_all, parse_revocation_entry};
 use crate::input::redact_private_keys;
@@ -44,8 +45,9 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     let cas = listed_cas(config);
     let revoked_cas = known_entries(config.get(CLUSTER.tls().revoked())).filter_map(|entry| revoked_ca(entry, &cas)).map(|ca| {
         let detail = format!(
-            "`tls.revoked` lists the CA {}, but etcd would go on accepting its clients. Remove that CA from `tls.extra_client_cas` instead. If a \
-             client's certificate has the same serial number, give that certificate in PEM.",
+            "`tls.revoked` lists the serial number of the CA {}. That would lock out every client that sends this CA along, and no other. To \
+             end the CA, remove it from `tls.extra_client_cas`. If you mean a client with the same number, delete its `etcd_user`, or replace \
+             the CA.",
             ca.subject
         );
         Diagnostic::error("This certificate can't be revoked", detail).at(CLUSTER.tls().revoked())
@@ -53,29 +55,27 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
     problems.chain(revoked_cas).collect()
 }
 
-/// The CA that an entry of `tls.revoked` means. CAs that count from 1 give a client the number that another gave a CA.
+/// The CA that an entry of `tls.revoked` would hit. etcd compares only the numbers.
 fn revoked_ca<'a>(entry: &str, cas: &'a [CertificateInfo]) -> Option<&'a CertificateInfo> {
-    if parse_all(entry).is_ok_and(|certificates| certificates.iter().any(|certificate| !certificate.is_ca)) {
-        return None;
-    }
     let serials = parse_revocation_entry(entry).ok()?;
     cas.iter().find(|ca| serials.contains(&ca.serial))
 }
 
-/// Refuses a listed CA whose clients the members would accept as peers, now or after a rotation.
-pub(super) fn check_apart_from_peers(planned: &Value) -> Diagnostics {
+/// Refuses a listed CA whose clients the members would accept as peers, now or after a rotation. Warns of its expiry.
+pub(super) fn check_plan(planned: &Value) -> Diagnostics {
     let peer_ca = CLUSTER.certificate_authorities().peer();
     let pems = [peer_ca.trusted(), peer_ca.certificate(), CLUSTER.tls().peer_ca_certificate()]
         .map(|field| planned.known(field));
     let peer_cas = Vec::from_iter(pems.into_iter().flatten().flat_map(|pem| parse_all(pem).unwrap_or_default()));
-    let findings = check_cas_are_separate(&peer_cas, &listed_cas(planned), Severity::Error);
-    findings.into_iter().map(|finding| finding.at(CLUSTER.tls().extra_client_cas())).collect()
+    let listed = listed_cas(planned);
+    let findings = check_cas_are_separate(&peer_cas, &listed, Severity::Error);
+    let expiries = listed.iter().filter_map(|ca| check_extra_ca_expiry(ca, clock::now()));
+    findings.into_iter().map(|finding| finding.at(CLUSTER.tls().extra_client_cas())).chain(expiries).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ambient::clock;
     use crate::core::topology::ClusterName;
     use crate::etcd::certificates::{Ca, CaPurpose, LeafRequest, parse};
 
@@ -106,6 +106,29 @@ mod tests {
     }
 
     #[test]
+    fn a_client_with_the_number_of_its_ca_is_not_revoked() {
+        let numbered = |is_ca| {
+            let mut params = rcgen::CertificateParams::default();
+            (params.serial_number, params.is_ca) = (Some(0x1000.into()), is_ca);
+            params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()
+        };
+        let ca = numbered(rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained));
+        assert!(validate(&cluster(&ca, &numbered(rcgen::IsCa::NoCa))).has_errors());
+    }
+
+    #[test]
+    fn a_ca_that_expires_gets_a_warning_and_no_error() {
+        let codes = |days_left: i64| {
+            let issued_at = clock::now() - time::Duration::days(3650 - days_left);
+            let ca = Ca::generate(&ClusterName::parse("company").unwrap(), CaPurpose::Clients, issued_at).unwrap();
+            let findings = check_plan(&cluster(ca.cert_pem(), "1a"));
+            assert!(!findings.has_errors());
+            Vec::from_iter(findings.into_iter().filter_map(|finding| finding.code))
+        };
+        assert_eq!([200, 20, -20].map(codes), [vec![], vec!["authority-expires-soon"], vec!["authority-expired"]]);
+    }
+
+    #[test]
     fn the_peer_ca_is_refused() {
         let (peer, company) = (new_ca("peers"), new_ca("company"));
         let is_refused = |listed: &Ca| {
@@ -114,7 +137,7 @@ mod tests {
                 "certificate_authorities",
                 Value::object([("peer", Value::object([("trusted", peer.cert_pem().into())]))]),
             );
-            check_apart_from_peers(&planned).has_errors()
+            check_plan(&planned).has_errors()
         };
         assert!(is_refused(&peer) && !is_refused(&company));
     }

@@ -93,7 +93,7 @@ pub(super) fn plan_computed_attributes(
 
     diagnostics.extend(advertise_to_clients::plan_advertise_to_clients(prior, &mut planned, config, topology.as_ref()));
     certificate_authorities::plan_cas(prior, &mut planned, rotation, &mut diagnostics);
-    diagnostics.append(super::extra_client_cas::check_apart_from_peers(&planned));
+    diagnostics.append(super::extra_client_cas::check_plan(&planned));
     super::certificate_revocation::plan_revoked_certificates(prior, &mut planned);
     plan_bootstrap_attributes(prior, &mut planned, bootstrapped, &mut diagnostics);
     preflight_measurements::plan_measurements(prior, &mut planned, config, topology.as_ref(), &mut diagnostics);
