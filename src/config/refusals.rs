@@ -186,3 +186,12 @@ pub(crate) fn cluster_unreached(cluster: &str, connect_errors_by_server: &BTreeM
     let summary = format!("No server of the cluster {cluster} could be reached");
     Diagnostic::refusal("cluster-unreached", summary, detail).at(CLUSTER.servers())
 }
+
+pub(crate) fn destroy_takes_dependents(cluster: &str) -> Diagnostic {
+    let detail = format!(
+        "This destroy deletes a member of cluster {cluster}, and Terraform first destroys all that depends on the member. The running \
+         cluster would lose this resource. This step changed nothing.\n\nTo remove a member, remove its server from the configuration, and \
+         run `terraform apply`."
+    );
+    Diagnostic::refusal("destroy-takes-dependents", "The destroy of a member would delete this resource too", detail)
+}

@@ -70,6 +70,11 @@ impl RunPhase {
         self.command.is_some_and(|command| command.is_destroy)
     }
 
+    /// Whether this is the ordinary plan with which a destroy begins. It is never applied.
+    pub(crate) fn precedes_destroy(self) -> bool {
+        self.is_destroy() && self.this_process_has_refreshed
+    }
+
     /// Whether the user reviews this plan of a member in an existing cluster. An apply that skips the refresh counts.
     pub(crate) fn shows_member_plan(self) -> bool {
         (self.has_refreshed_members || self.may_skip_refresh() == Some(true)) && !self.is_destroy()
@@ -128,7 +133,7 @@ mod tests {
         second alias' plan   | plan                     | own-refresh noted     | shows repeats aliases InApply
         plan or apply        | apply -refresh=false     |                       | shows keeps RefreshSkipped
         plan                 | plan -minimal-refresh    | own-refresh           | shows aliases keeps RefreshSkipped
-        destroy's first plan | destroy                  | own-refresh           | aliases InApply
+        destroy's first plan | destroy                  | own-refresh           | precedes aliases InApply
         destroy              | destroy                  | other-refresh         | InApply
         destroy              | destroy -refresh=false   |                       | keeps RefreshSkipped
         destroy              | destroy -minimal-refresh | other-refresh         | RefreshSkipped
@@ -152,6 +157,7 @@ mod tests {
                 is_noted_by_other_process: evidence.contains("noted"),
             };
             let answers = [
+                ("precedes ", phase.precedes_destroy()),
                 ("shows ", phase.shows_member_plan()),
                 ("reveals ", phase.may_reveal_key_names()),
                 ("deposed ", phase.deletes_after_create()),

@@ -115,7 +115,11 @@ pub async fn delete_or_forget(
     let cluster = request.prior.get(AUTH.cluster());
     let refuse_if_unreachable = || unreachable::refuse_delete_if_unreachable(connections, cluster, allows_unreachable);
     let plan = cluster_destroy_notes::planned_cluster_outcome(cluster, &private);
-    let diagnostic = if plan == PlannedClusterOutcome::MayBeDestroyed {
+    let diagnostic = if let Some(refusal) =
+        cluster_destroy_notes::refuse_delete_beside_targeted_member(cluster, &private)
+    {
+        Some(refusal)
+    } else if plan == PlannedClusterOutcome::MayBeDestroyed {
         KeyOrAuthEntity::from_block(kind, &request.prior).mark_applied_in_run_notes();
         // The members' deletes would be refused, so the state has to stay whole.
         refuse_if_unreachable().await

@@ -3,11 +3,14 @@
 //! notes of the whole plan. A saved plan may be applied without them, so that of a whole destroy says it itself.
 
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
+use crate::config::refusals;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::leaving::PlannedClusterOutcome;
 use crate::fleet::run_notes::{RunNoteEvent, RunNoteSubject, append_note, current_run_id, last_event_in_run};
+use crate::fleet::run_phase::RunPhase;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::terraform_command;
+use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
 
 fn note_subject_for_cluster_token(cluster: &Value) -> RunNoteSubject {
@@ -35,8 +38,32 @@ pub fn is_in_whole_destroy(cluster: &Value) -> bool {
 
 /// Records in the run's notes that the plan destroys this cluster.
 pub fn record_planned_destroy(cluster: &Value) {
-    append_note(&note_subject_for_cluster_token(cluster), RunNoteEvent::Goes);
-    append_note(&note_subject_for_cluster_name(cluster), RunNoteEvent::Goes);
+    if !RunPhase::current().precedes_destroy() {
+        append_note(&note_subject_for_cluster_token(cluster), RunNoteEvent::Goes);
+        append_note(&note_subject_for_cluster_name(cluster), RunNoteEvent::Goes);
+    }
+}
+
+fn note_subject_for_targeted_member(cluster: &Value) -> RunNoteSubject {
+    RunNoteSubject::TargetedMemberOf(cluster.known(CLUSTER.name()).unwrap_or_default().to_owned())
+}
+
+/// Records in the run's notes that a destroy with `-target` deletes a member of this cluster.
+pub fn record_planned_member_delete(cluster: &Value) {
+    if terraform_command::is_destroy()
+        && !terraform_command::is_whole_destroy()
+        && !RunPhase::current().precedes_destroy()
+    {
+        append_note(&note_subject_for_targeted_member(cluster), RunNoteEvent::Goes);
+    }
+}
+
+/// Refuses a delete in a cluster that stays, if the destroy of one of its members has brought it along by `depends_on`.
+/// The plan can't refuse, since it comes before the plans of both the member and the cluster.
+pub fn refuse_delete_beside_targeted_member(cluster: &Value, private: &PrivateState) -> Option<Diagnostic> {
+    last_event_in_run(private.run_id_of_delete_plan.as_deref()?, &note_subject_for_targeted_member(cluster))?;
+    (!plan_destroys_cluster_of_name(cluster, private))
+        .then(|| refusals::destroy_takes_dependents(cluster.known(CLUSTER.name()).unwrap_or_default()))
 }
 
 /// Whether the plan that made this private state destroys a cluster of this name, for a block that lacks its token.

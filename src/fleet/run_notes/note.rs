@@ -38,6 +38,8 @@ pub(crate) enum RunNoteSubject {
     /// A cluster that replaces the one with this name. Terraform does not reveal which object a create replaces, so a
     /// successor is known only by its name.
     SuccessorOfCluster(String),
+    /// A member of the cluster with this name, in a destroy with `-target`.
+    TargetedMemberOf(String),
     /// The planned delete of any resource that belongs to a cluster.
     DeleteInCluster,
     /// A key, a user, a role or the authentication setting in a cluster.

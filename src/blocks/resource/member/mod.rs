@@ -42,6 +42,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::backend::etcd::member::DecodedMember;
+use crate::blocks::ownership::cluster_destroy_notes;
 use crate::config::distribution_wording::Distribution;
 use crate::config::model::ca_keys::CaKeys;
 use crate::config::model::cluster;
@@ -210,6 +211,7 @@ impl Resource for MemberResource {
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
+        cluster_destroy_notes::record_planned_member_delete(prior.get(MEMBER.cluster()));
         let (private, ownership_diagnostics) =
             RESOURCE_TYPE.check_ownership_for_delete(&self.connections, prior, &private).await;
         let token = prior.known(MEMBER.cluster().token());
