@@ -8,8 +8,8 @@ pub mod bucket;
 pub mod copy_marks;
 
 use super::layout::{Layout, PathError, ServerPath};
-use super::snapshot::name;
 use super::snapshot::series::Series;
+use super::snapshot::{REVOKED_KEY_PREFIX, name};
 use super::version::Version;
 use super::{binary_version, restore, textfile_metrics};
 use crate::core::topology::ClusterName;
@@ -200,6 +200,7 @@ pub fn render_script(layout: &Layout, settings: &ScheduledSnapshotSettings) -> S
     }
     let series = settings.series_variable();
     let restored = if settings.is_restored { "yes" } else { "no" };
+    let revoked = layout.revoked_serials_file();
     let founded_empty = layout.empty_bootstrap_time_file();
     let (data, quota) = (layout.data_dir(), settings.quota_bytes);
     // A compressed or encrypted copy is made next to the snapshot.
@@ -221,6 +222,8 @@ copies={copies}
 reserve={MIN_FREE_MIB_AFTER_SNAPSHOT}
 endpoint={}
 pki={pki}
+revoked={revoked}
+revoked_prefix={REVOKED_KEY_PREFIX}
 tools={tools_dir}
 reader={}
 {DISK_SYNC_FUNCTIONS}{PRIVILEGE_FUNCTIONS}{SERVICE_STATE_FUNCTION}{}{}{prologue}{}{epilogue}",

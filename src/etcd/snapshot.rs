@@ -15,6 +15,8 @@ use data_encoding::HEXLOWER;
 
 use super::version::Version;
 
+use super::certificates::ExpiringSerials;
+
 /// The length in bytes of the checksum that etcd appends to a snapshot.
 const CHECKSUM_LEN: usize = 32;
 /// The database's size is a multiple of this, so a file's length shows whether it has a checksum (`hasChecksum` in
@@ -202,14 +204,50 @@ struct StoredLease {
 /// The IDs of the snapshot's leases that were granted for an hour or less. Locks and elections use such leases, and
 /// what they say is outdated. Errors call the file `name`.
 pub(crate) fn read_short_leases(file: &mut File, name: &str) -> Result<Vec<i64>, SnapshotError> {
-    let values = bbolt_reader::Database::open(file).and_then(|database| database.read_values(file, b"lease"));
     let mut ids = Vec::new();
-    for value in values.map_err(|error| to_snapshot_error(name, error))? {
-        let invalid = |_| SnapshotError::NotASnapshot { path: name.to_owned(), reason: "one of its leases is invalid" };
-        let lease = <StoredLease as prost::Message>::decode(value.as_slice()).map_err(invalid)?;
+    visit_values(file, name, b"lease", |value| {
+        let lease = <StoredLease as prost::Message>::decode(value)
+            .map_err(|_| bbolt_reader::DatabaseError::InvalidFormat("one of its leases is invalid"))?;
         ids.extend((lease.granted_seconds <= MAX_SHORT_LEASE_SECONDS).then_some(lease.id));
-    }
+        Ok(())
+    })?;
     Ok(ids)
+}
+
+/// The keys with this prefix have the lines of the servers' files of revoked numbers.
+pub const REVOKED_KEY_PREFIX: &str = "terraform-provider-etcd/revoked/";
+
+/// A revision of a key as etcd's database stores it.
+#[derive(Clone, PartialEq, prost::Message)]
+struct StoredRevision {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "5")]
+    value: Vec<u8>,
+}
+
+/// The numbers in all revisions of the keys with [`REVOKED_KEY_PREFIX`]. Errors call the file `name`.
+pub(crate) fn read_revoked(file: &mut File, name: &str) -> Result<ExpiringSerials, SnapshotError> {
+    let mut serials = ExpiringSerials::default();
+    visit_values(file, name, b"key", |value| {
+        let revision = <StoredRevision as prost::Message>::decode(value).unwrap_or_default();
+        if revision.key.starts_with(REVOKED_KEY_PREFIX.as_bytes()) {
+            serials = std::mem::take(&mut serials)
+                .with(&ExpiringSerials::from_lines(&String::from_utf8_lossy(&revision.value)));
+        }
+        Ok(())
+    })?;
+    Ok(serials)
+}
+
+fn visit_values(
+    file: &mut File,
+    name: &str,
+    bucket: &[u8],
+    visit: impl FnMut(&[u8]) -> Result<(), bbolt_reader::DatabaseError>,
+) -> Result<(), SnapshotError> {
+    let visited = bbolt_reader::Database::open(file).and_then(|database| database.visit_values(file, bucket, visit));
+    visited.map_err(|error| to_snapshot_error(name, error))
 }
 
 pub(crate) fn open_regular_file(path: &Path) -> Result<File, SnapshotError> {

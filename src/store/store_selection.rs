@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::bucket::BucketStore;
 use self::disk::LocalDiskStore;
+use crate::etcd::certificates::ExpiringSerials;
 use crate::etcd::snapshot::compression::{MAX_UNPACKED_BYTES, UnpackError, has_gzip_header, unpack};
 use crate::etcd::snapshot::encryption::{decrypt, has_age_header, is_encrypted};
 use crate::etcd::snapshot::{self, SnapshotError, SnapshotInfo};
@@ -41,6 +42,20 @@ pub struct VerifiedLocalSnapshot {
     pub snapshot_info: SnapshotInfo,
     /// The IDs of the leases that no restore may bring back.
     pub short_leases: Arc<[i64]>,
+}
+
+impl VerifiedLocalSnapshot {
+    /// The revoked numbers that the snapshot carries. This reads all its keys, so only an apply does it.
+    pub async fn read_revoked(&self) -> ExpiringSerials {
+        let contents = self.contents.lock().await;
+        let read = async {
+            let (mut file, path) = (contents.try_clone().await?.into_std().await, self.path.clone());
+            anyhow::Ok(tokio::task::spawn_blocking(move || snapshot::read_revoked(&mut file, &path)).await??)
+        };
+        read.await
+            .inspect_err(|error| tracing::warn!(%error, "the snapshot's revocations can't be read"))
+            .unwrap_or_default()
+    }
 }
 
 impl Stores {

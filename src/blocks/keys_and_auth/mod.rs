@@ -4,6 +4,7 @@
 mod connecting;
 pub mod create_or_update;
 pub mod import;
+mod lost_access;
 pub mod manual_commands;
 pub mod ownership_claims;
 mod planning;

@@ -19,12 +19,15 @@ use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::reconcile::deadline::TimeLimit;
 use crate::core::topology::Topology;
 use crate::etcd::api::Status;
+use crate::etcd::certificates::ExpiringSerials;
+use crate::etcd::layout::Layout;
 use crate::etcd::snapshot::encryption::encrypt;
 use crate::etcd::snapshot::name::SnapshotName;
 use crate::etcd::snapshot::{self, SnapshotInfo};
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;
 use crate::fleet::members::data_comparison;
 use crate::fleet::members::etcd_client::EtcdClient;
+use crate::fleet::members::revocation::{RevocationTarget, in_snapshots};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::file_name_timestamp;
 use crate::store::destination::SnapshotDestination;
@@ -93,13 +96,24 @@ impl SnapshotJob<'_> {
                 .await
                 .map_err(|error| TakeSnapshotError::NoMemberReachable(error.to_string()))?;
         let servers: Vec<String> = self.topology.servers().keys().map(ToString::to_string).collect();
-        let responses = etcd_client.query_statuses(&servers, SNAPSHOT_SOURCE_TIMEOUT).await;
+        let (responses, revoked) =
+            tokio::join!(etcd_client.query_statuses(&servers, SNAPSHOT_SOURCE_TIMEOUT), self.read_revoked());
         let (member, api, status) = self
             .choose_source(&etcd_client, &responses, progress)
             .await
             .map_err(TakeSnapshotError::NoSuitableMember)?;
+        if let Some(revoked) = revoked.filter(|_| status.has_leader())
+            && let Err(error) = in_snapshots::store(api, status.member_id, &revoked).await
+        {
+            tracing::warn!(%error, "the snapshot may lack the newest revocations");
+        }
         (self.report)(format!("taking the snapshot from the member on {member}"));
         self.take_from(Source { etcd_client: &etcd_client, member, api, status, progress }).await
+    }
+
+    async fn read_revoked(&self) -> Option<ExpiringSerials> {
+        let layout = Layout::new(self.topology.cluster_name(), None).ok()?;
+        RevocationTarget::for_cluster(self.connections, self.cluster, &layout)?.read_revoked().await
     }
 
     /// Chooses the member that sends the snapshot. One whose data differs from that of the others counts as corrupt.

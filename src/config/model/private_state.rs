@@ -303,6 +303,11 @@ pub struct ClusterPrivateState {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[serde(rename = "rotations")]
     pub ca_rotation_requests: BTreeSet<String>,
+    /// The revoked numbers that an apply had only in memory, as the lines of a server's file. The next refresh moves
+    /// them to `revoked_certificates`, which an apply can't change.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    #[serde(rename = "revoked")]
+    pub handed_over_serials: String,
 }
 
 impl ClusterPrivateState {

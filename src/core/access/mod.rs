@@ -52,6 +52,18 @@ impl AccessLevel {
 /// A role's access level for each key range. etcd stores only one level for a range.
 pub type Permissions = BTreeMap<KeyRange, AccessLevel>;
 
+/// Whether a single permission of these roles allows what each of `before` did. If not, a client may have a watch that
+/// it could no longer begin.
+#[must_use]
+pub fn keeps_access(before: &Permissions, roles: &[Permissions]) -> bool {
+    before.iter().all(|(range, access)| {
+        let covers = |(new_range, new_access): (&KeyRange, &AccessLevel)| {
+            [access, &AccessLevel::ReadWrite].contains(&new_access) && new_range.covers(range)
+        };
+        roles.iter().any(|role| role.get(range) == Some(access) || role.iter().any(covers))
+    })
+}
+
 /// One call of etcd's authentication API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthApiRequest {

@@ -64,6 +64,19 @@ impl KeyRange {
         &self.end
     }
 
+    /// Whether this range has every key of the other one.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        let reaches_its_end = match (self.end(), other.end()) {
+            ([], _) => return self == other,
+            (UNBOUNDED_RANGE_END, _) => true,
+            (_, UNBOUNDED_RANGE_END) => false,
+            (end, []) => other.key() < end,
+            (end, other_end) => other_end <= end,
+        };
+        self.key <= other.key && reaches_its_end
+    }
+
     /// The range as the values of the attributes `key`, `prefix` and `range_end`, in that order.
     #[must_use]
     pub fn to_key_prefix_and_range_end(&self) -> [Option<&[u8]>; 3] {

@@ -236,3 +236,20 @@ fn removing_roots_password_advises_a_way_that_keeps_authentication() {
     assert_eq!(decide(&root(Password::Version(2)), None, plan, true), Ok(PasswordStep::Set));
     assert_eq!(decide(&root(Password::Absent), None, plan, false), Ok(PasswordStep::Set));
 }
+
+#[test]
+fn access_is_kept_only_by_a_permission_that_allows_as_much() {
+    use AccessLevel::{Read, ReadWrite, Write};
+    let prefix = |prefix, access| Permissions::from([(KeyRange::from_prefix(prefix), access)]);
+    let key = |key: &str| Permissions::from([(KeyRange::from_bytes(key.as_bytes(), b""), Read)]);
+    for wider in [prefix("/a/", Read), prefix("/a/", ReadWrite), prefix("/a", Read), prefix("", Read)] {
+        assert!(keeps_access(&prefix("/a/", Read), &[key("/b"), wider.clone()]), "{wider:?}");
+        assert!(keeps_access(&key("/a/x"), &[wider]));
+    }
+    for narrower in [prefix("/a/", Write), prefix("/a/x", Read), prefix("/b/", Read), key("/a/"), Permissions::new()] {
+        assert!(!keeps_access(&prefix("/a/", Read), std::slice::from_ref(&narrower)), "{narrower:?}");
+    }
+    assert!(
+        !keeps_access(&key("/a0"), &[prefix("/a/", Read)]) && !keeps_access(&prefix("", Read), &[prefix("/", Read)])
+    );
+}

@@ -156,6 +156,11 @@ done
 size=$(($(number "$status" dbSize) / 1048576 + 1))
 make_room
 
+# A rollback that reaches no old server learns the revoked certificates from this key.
+if [ -s "$revoked" ] && [ "$(ctl get --print-value-only "$revoked_prefix$member")" != "$(cat "$revoked")" ]; then
+  ctl put "$revoked_prefix$member" <"$revoked" >/dev/null || echo "the snapshot may lack the newest revocations ($(last_line))"
+fi
+
 stamp=$(snapshot_stamp)
 # The member may send more than it said. The limit is in blocks of 512 bytes.
 (trap '' XFSZ; ulimit -f $(((size + reserve / 2) * 2048)) && ctl snapshot save "$draft" >/dev/null) ||

@@ -139,10 +139,14 @@ impl Database {
         Ok(page.leaf_elements()?.iter().any(|alarm| alarm.key.ends_with(&TYPE_IS_CORRUPT)))
     }
 
-    /// The values of a whole bucket, in no order.
-    pub(super) fn read_values(&self, file: &mut File, bucket: &[u8]) -> Result<Vec<Vec<u8>>, DatabaseError> {
+    /// Visits the values of a whole bucket, in no order.
+    pub(super) fn visit_values(
+        &self,
+        file: &mut File,
+        bucket: &[u8],
+        mut visit: impl FnMut(&[u8]) -> Result<(), DatabaseError>,
+    ) -> Result<(), DatabaseError> {
         let mut pending = Vec::from_iter(self.find_bucket(file, bucket)?);
-        let mut values = Vec::new();
         // A tree has no page twice, so it is no larger than its file.
         let mut bytes_left = file.metadata()?.len();
         let mut spend = |bytes: usize| {
@@ -157,7 +161,7 @@ impl Database {
             if page.has_flag(LEAF_PAGE_FLAG) {
                 let elements = page.leaf_elements()?;
                 spend(page.0.len().max(elements.iter().map(|element| element.value.len()).sum()))?;
-                values.extend(elements.iter().map(|element| element.value.to_vec()));
+                elements.iter().try_for_each(|element| visit(element.value))?;
             } else if page.has_flag(BRANCH_PAGE_FLAG) {
                 spend(page.0.len())?;
                 for index in 0..page.element_count() {
@@ -167,7 +171,7 @@ impl Database {
                 return Err(INVALID_PAGE_ERROR);
             }
         }
-        Ok(values)
+        Ok(())
     }
 
     fn get_value(&self, file: &mut File, bucket: &[u8], key: &[u8]) -> Result<Option<Vec<u8>>, DatabaseError> {

@@ -5,6 +5,7 @@
 
 pub(crate) mod client_connections;
 pub(crate) mod files;
+pub(crate) mod in_snapshots;
 pub(crate) mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,8 @@ use crate::etcd::version::Version;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::servers::revoked_in_process::{Revocation, RevocationBatch, RevocationOnServer};
-use crate::host::{FileToWrite, Host, RunError, Script, ScriptOutput, ShellFragment};
+use crate::host::server_text_sanitizing::to_single_line;
+use crate::host::{FileToWrite, Host, RunError, Script, ScriptOutput, ShellFragment, hosts_file};
 use crate::plugin::diagnostics::{Diagnostic, Severity};
 use files::{ObservedRevocations, REVOCATION_FUNCTIONS};
 
@@ -30,18 +32,36 @@ const OBSERVE_SCRIPT: ShellFragment =
     ShellFragment::commands(include_str!("revocation/observe.sh"), &[REVOCATION_FUNCTIONS, BINARY_VERSION_FUNCTIONS]);
 /// How often a write is tried while other runs change the files.
 const MAX_WRITE_ATTEMPTS: usize = 10;
+const CANT_CLOSE: &str =
+    "`ss` is missing or may not close connections. Run `terraform apply`, which restarts its member.";
+const NOT_IN_STATE: &str = "the state of this resource lacks the server, as after an apply with `-target`.";
 
 /// The servers on which a cluster's certificates are revoked.
 pub(crate) struct RevocationTarget<'a> {
     pub connections: &'a Connections,
     pub layout: &'a Layout,
     pub servers: BTreeMap<String, ServerModel>,
+    /// The server of the member whose certificates are revoked. `servers` may lack it.
+    pub leaving_server: Option<&'a str>,
     /// A server whose member trusts none of these belongs to another cluster.
     pub trusted_client_cas: &'a str,
     /// `tls.unrevoked` by the caller's copy of the cluster. It counts only on a server that lacks its own settings.
     pub unrevoked: BTreeSet<Serial>,
     /// Whether all clients have to dial again, so that the revoked ones lose their open connections.
     pub closes_connections: bool,
+}
+
+struct WriteOnServer {
+    effect: RevocationOnServer,
+    /// The numbers that the server accepts although they are revoked.
+    unrevoked: BTreeSet<Serial>,
+    unknown_servers: Vec<String>,
+}
+
+impl WriteOnServer {
+    fn only(effect: RevocationOnServer) -> Self {
+        Self { effect, unrevoked: BTreeSet::new(), unknown_servers: Vec::new() }
+    }
 }
 
 impl<'a> RevocationTarget<'a> {
@@ -55,10 +75,19 @@ impl<'a> RevocationTarget<'a> {
             connections,
             layout,
             servers: cluster.servers.clone(),
+            leaving_server: None,
             trusted_client_cas: cluster.certificate_authorities.as_ref()?.client.trusted_certificates_pem(),
             unrevoked: cluster.revocation_settings().unrevoked,
             closes_connections: false,
         })
+    }
+
+    fn batch(&self) -> RevocationBatch {
+        RevocationBatch {
+            servers: self.servers.keys().cloned().collect(),
+            trusted_client_cas: self.trusted_client_cas.to_owned(),
+            closes_connections: self.closes_connections,
+        }
     }
 
     /// Adds the unexpired numbers to every server that has a member of the cluster. `None` if there is nothing to revoke.
@@ -67,11 +96,7 @@ impl<'a> RevocationTarget<'a> {
         if serials.is_empty() {
             return None;
         }
-        let batch = RevocationBatch {
-            servers: self.servers.keys().cloned().collect(),
-            trusted_client_cas: self.trusted_client_cas.to_owned(),
-            closes_connections: self.closes_connections,
-        };
+        let batch = self.batch();
         let in_process = self.connections.revoked_in_process();
         in_process.add(&batch, &serials);
 
@@ -85,10 +110,13 @@ impl<'a> RevocationTarget<'a> {
         let write = |_, host: Host| async move { self.revoke_on_server(&host, all).await };
         let mut written = Revocation { serials: all.clone(), ..Revocation::default() };
         for (server, result) in run_on_each_server(self.connections, &self.servers, CONNECT_TIMEOUT, write).await {
-            let (effect, unrevoked) =
-                result.unwrap_or_else(|error| (RevocationOnServer::NotWritten(error.to_string()), [].into()));
-            written.by_server.insert(server, effect);
-            written.unrevoked.extend(unrevoked);
+            let on_server =
+                result.unwrap_or_else(|error| WriteOnServer::only(RevocationOnServer::NotWritten(error.to_string())));
+            written.by_server.insert(server, on_server.effect);
+            written
+                .by_server
+                .extend(on_server.unknown_servers.into_iter().map(|name| (name, RevocationOnServer::NotInState)));
+            written.unrevoked.extend(on_server.unrevoked);
         }
         last_writes.insert(batch, written.clone());
         Some(Revocation { serials, ..written })
@@ -106,21 +134,27 @@ impl<'a> RevocationTarget<'a> {
     /// `None` if the server has no member of this cluster.
     async fn observe(&self, host: &Host) -> Result<Option<ScriptOutput>, RunError> {
         let script = Script::new("reading the revoked certificates").set("cluster", self.layout.cluster().as_str());
-        let output = host.run_checked(&script.include(OBSERVE_SCRIPT)).await?;
+        let script = hosts_file::with_block_delimiter_variables(script, self.layout.cluster());
+        let output = host.run_checked(&script.include(OBSERVE_SCRIPT).line(hosts_file::REPORT_BLOCK_SCRIPT)).await?;
         let has_member =
             output.multiline_value("client-ca").is_some_and(|cas| share_a_certificate(cas, self.trusted_client_cas));
         Ok(has_member.then_some(output))
     }
 
-    /// Also returns the numbers that the server accepts although they are revoked.
-    async fn revoke_on_server(
-        &self,
-        host: &Host,
-        added: &ExpiringSerials,
-    ) -> Result<(RevocationOnServer, BTreeSet<Serial>), RunError> {
-        let not_written = |reason: String| Ok((RevocationOnServer::NotWritten(reason), [].into()));
+    /// The servers in an observed server's hosts file that the caller's copy of the cluster lacks.
+    fn unknown_servers(&self, output: &ScriptOutput) -> Vec<String> {
+        let names =
+            hosts_file::BlockEntry::parse_all(output).filter_map(|entry| entry.member_host_name.split('.').next());
+        let unknown = names.filter(|name| !self.servers.contains_key(*name) && self.leaving_server != Some(name));
+        unknown.map(to_single_line).collect()
+    }
+
+    async fn revoke_on_server(&self, host: &Host, added: &ExpiringSerials) -> Result<WriteOnServer, RunError> {
+        let not_written = |reason: String| Ok(WriteOnServer::only(RevocationOnServer::NotWritten(reason)));
         for _ in 0..MAX_WRITE_ATTEMPTS {
-            let Some(output) = self.observe(host).await? else { return Ok((RevocationOnServer::NoMember, [].into())) };
+            let Some(output) = self.observe(host).await? else {
+                return Ok(WriteOnServer::only(RevocationOnServer::NoMember));
+            };
             let observed = ObservedRevocations::from_output(&output);
             let settings = self.settings_of_server(&output, &observed);
             let recorded = observed.serials.with(added).unexpired_at(clock::now());
@@ -148,16 +182,17 @@ impl<'a> RevocationTarget<'a> {
                 && effect == RevocationOnServer::Enforced
                 && !settings.list(added).deleted.is_empty()
             {
-                script =
-                    client_connections::add_close_steps(script, output.multiline_value("config").unwrap_or_default());
+                let configuration = output.multiline_value("config").unwrap_or_default();
+                script = client_connections::add_close_steps(script, self.layout, configuration);
             }
             let written = host.run_checked(&script).await?;
             if written.value("revocations-changed").is_none() {
                 let is_kept_open = client_connections::were_kept_open(&written);
-                return Ok((
-                    if is_kept_open { RevocationOnServer::KeepsConnections } else { effect },
-                    settings.unrevoked,
-                ));
+                return Ok(WriteOnServer {
+                    effect: if is_kept_open { RevocationOnServer::KeepsConnections } else { effect },
+                    unrevoked: settings.unrevoked,
+                    unknown_servers: self.unknown_servers(&output),
+                });
             }
         }
         not_written("other runs keep changing its revocation list".to_owned())
@@ -196,20 +231,24 @@ fn ignores_list_with_http_urls(version: &str) -> bool {
 }
 
 impl Revocation {
+    pub(crate) fn is_on_any_server(&self) -> bool {
+        use RevocationOnServer::{NoMember, NotInState, NotWritten};
+        self.by_server.values().any(|effect| !matches!(effect, NoMember | NotInState | NotWritten(_)))
+    }
+
     /// Whether the numbers are on no server, although one may have a member.
     pub(crate) fn is_lost(&self) -> bool {
-        let mut with_member =
-            self.by_server.values().filter(|effect| **effect != RevocationOnServer::NoMember).peekable();
-        with_member.peek().is_some() && with_member.all(|effect| matches!(effect, RevocationOnServer::NotWritten(_)))
+        !self.is_on_any_server() && self.by_server.values().any(|effect| *effect != RevocationOnServer::NoMember)
     }
 
     /// One line for each server on which the certificates still work.
     fn reasons(&self) -> Vec<String> {
         let reason = |(server, effect): (&String, &RevocationOnServer)| match effect {
             RevocationOnServer::Enforced | RevocationOnServer::NoMember => None,
-            RevocationOnServer::KeepsConnections => Some(format!(
-                "- {server}: connections that are already open go on, since `ss` is missing or may not close them. Invoke the action `etcd_restart` to end them."
-            )),
+            RevocationOnServer::KeepsConnections => {
+                Some(format!("- {server}: open connections go on, since {CANT_CLOSE}"))
+            }
+            RevocationOnServer::NotInState => Some(format!("- {server}: {NOT_IN_STATE} Run `terraform apply`.")),
             RevocationOnServer::AwaitsRestart => Some(format!(
                 "- {server}: its member runs without a revocation list. Run `terraform apply` while all servers are up, which restarts it with one."
             )),
@@ -240,8 +279,10 @@ impl Revocation {
             return Some(warnings::not_revoked(owner, errors.collect(), lines_for_tls, severity));
         }
         if !reasons.is_empty() {
-            let missed_server =
-                self.by_server.values().any(|effect| matches!(effect, RevocationOnServer::NotWritten(_)));
+            let missed_server = self
+                .by_server
+                .values()
+                .any(|effect| matches!(effect, RevocationOnServer::NotWritten(_) | RevocationOnServer::NotInState));
             let lines_for_tls = hcl_to_revoke(&self.serials.serials()).filter(|_| missed_server);
             return Some(warnings::revocation_pending(owner, reasons, lines_for_tls));
         }

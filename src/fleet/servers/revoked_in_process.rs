@@ -1,9 +1,11 @@
-//! The certificates that this process revokes, or knows to be revoked.
+//! The certificates and roles that this process takes away, or knows to be revoked.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use crate::core::access::Permissions;
 use crate::etcd::certificates::{ExpiringSerials, RevocationList, Serial, share_a_certificate};
 
 /// What a revocation has achieved on one server.
@@ -17,6 +19,8 @@ pub enum RevocationOnServer {
     /// The numbers are in the list, which this etcd ignores for gRPC.
     IgnoredByGrpc,
     NoMember,
+    /// Other servers know this one, and the copy of the cluster that the delete has does not.
+    NotInState,
     /// The text is the error.
     NotWritten(String),
 }
@@ -45,6 +49,10 @@ pub struct RevokedInProcess {
     revoked_earlier: Mutex<BTreeSet<Serial>>,
     /// One delete writes at a time, for all that wait. It has the last write of each batch.
     pub turn: tokio::sync::Mutex<HashMap<RevocationBatch, Revocation>>,
+    /// When the last closing of the clients' connections began.
+    pub last_closings: tokio::sync::Mutex<HashMap<RevocationBatch, Instant>>,
+    /// What each deleted role allowed, by its cluster's token and its name.
+    pub deleted_roles: Mutex<HashMap<(String, String), Permissions>>,
 }
 
 impl RevokedInProcess {
@@ -54,6 +62,12 @@ impl RevokedInProcess {
         let all = by_batch.entry(batch.clone()).or_default();
         *all = std::mem::take(all).with(serials);
         all.clone()
+    }
+
+    /// Adds numbers that no server may have, for the members that this apply starts.
+    pub fn hand_over(&self, trusted_client_cas: &str, serials: &ExpiringSerials) {
+        let trusted_client_cas = trusted_client_cas.to_owned();
+        self.add(&RevocationBatch { servers: Vec::new(), trusted_client_cas, closes_connections: false }, serials);
     }
 
     /// What the deletes of this process have revoked in the cluster with these client CAs, whether or not a server took it.

@@ -15,7 +15,7 @@ use crate::store::store_selection::{Stores, VerifiedLocalSnapshot};
 
 /// The snapshot that a cluster is bootstrapped from, with its restore options.
 pub(crate) struct BootstrapSnapshot {
-    snapshot: VerifiedLocalSnapshot,
+    pub snapshot: VerifiedLocalSnapshot,
     revision_bump: Option<u64>,
 }
 

@@ -68,6 +68,7 @@ pub(crate) async fn revoke(
 ) -> Option<Revocation> {
     let mut target = RevocationTarget::for_cluster(connections, &member.cluster, layout)?;
     target.servers.retain(|name, _| member_stays || *name != member.server);
+    target.leaving_server = Some(&member.server);
     let revocation = Box::pin(target.revoke(serials)).await?;
     connections.forget_shared_etcd_connections(member.cluster.token());
     Some(revocation)

@@ -65,6 +65,7 @@ impl AuthResource {
         let has_password = root_user_roles.is_none() && cluster.members_on_3_4(api).await? == MembersOn34::None;
         let calls = access::calls_to_enable_auth(has_root_role, root_user_roles.as_ref(), has_password);
         send_auth_calls(api, calls, Some(root_password)).await?;
+        cluster.close_client_connections().await;
         // Confirms that the provider can query the cluster as root, which every later step depends on.
         Ok(api.confirm_quorum(REFRESH_TIMEOUT).await?)
     }

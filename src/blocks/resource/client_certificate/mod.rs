@@ -45,7 +45,7 @@ impl ClientCertificateResource {
         Self { connections }
     }
 
-    async fn issue_if_due(&self, request: ApplyRequest) -> ApplyResponse {
+    fn issue_if_due(&self, request: ApplyRequest) -> ApplyResponse {
         let may_issue = request.planned.get(CERTIFICATE.certificate_pem()).is_unknown();
         let is_due = is_issuance_due(&request.prior, &request.planned, clock::now())
             || may_be_revoked(&request.prior, &request.config);
@@ -56,21 +56,14 @@ impl ClientCertificateResource {
                 diagnostics: Diagnostics::new(),
             };
         }
-        let ApplyRequest { prior, planned, config, private } = request;
+        let ApplyRequest { prior, planned, config, .. } = request;
         let mut state = match issue::issue(&self.connections, &config) {
             Ok(certificate) => certificate.set_computed_attributes(planned),
             Err(error) => return ApplyResponse { state: prior, private: Vec::new(), diagnostics: error.into() },
         };
-        let mut issued = revoke::issued(&state);
-        let mut diagnostics = Diagnostics::new();
-        if is_renamed(&prior, &state) {
-            let private = PrivateState::decode(&private);
-            diagnostics.extend(Box::pin(revoke::rename(&self.connections, &prior, &state, &private)).await);
-        } else {
-            issued = issued.with(&revoke::issued(&prior));
-        }
+        let issued = revoke::issued(&state).with(&revoke::issued(&prior));
         state.set(CERTIFICATE.certificates_issued(), expiring_serials_value(&issued));
-        ApplyResponse { state: if diagnostics.has_errors() { prior } else { state }, private: Vec::new(), diagnostics }
+        ApplyResponse { state, private: Vec::new(), diagnostics: Diagnostics::new() }
     }
 }
 
@@ -194,11 +187,13 @@ impl Resource for ClientCertificateResource {
             diagnostics.push(warnings::certificate_will_be_revoked("each client in -replace", Vec::new(), false));
         }
         // The delete of a replaced certificate gets the private state of the create.
-        let allows_unreachable =
-            (prior.is_null() || is_renamed(prior, &planned)) && self.connections.allows_unreachable();
+        let allows_unreachable = prior.is_null() && self.connections.allows_unreachable();
         let private = PrivateState::decode(&request.private)
             .with_flag_set_to(allows_unreachable, PrivateFlag::DeletePlanAllowedUnreachable);
-        PlanResponse { planned, requires_replace: Vec::new(), private: private.encode(), diagnostics }
+        // A name that is unknown mostly turns out the same, and a replacement would revoke its certificate.
+        let has_new_name = is_renamed(prior, &planned) && !planned.get(CERTIFICATE.common_name()).is_unknown();
+        let requires_replace = Vec::from_iter(has_new_name.then(|| CERTIFICATE.common_name().to_path()));
+        PlanResponse { planned, requires_replace, private: private.encode(), diagnostics }
     }
 
     async fn plan_destroy(&self, _context: &Context, prior: &Value, private: Vec<u8>) -> (Vec<u8>, Diagnostics) {
@@ -213,11 +208,11 @@ impl Resource for ClientCertificateResource {
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.issue_if_due(request).await
+        self.issue_if_due(request)
     }
 
     async fn update(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
-        self.issue_if_due(request).await
+        self.issue_if_due(request)
     }
 
     async fn delete(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {

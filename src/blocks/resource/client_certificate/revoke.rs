@@ -1,15 +1,17 @@
-//! The revocation by the delete or the rename of a client certificate, and the warning of its plan.
+//! The revocation by the delete of a client certificate, and the warning of its plan.
 
 use std::collections::BTreeMap;
 
 use super::warnings;
 use crate::ambient::clock;
-use crate::blocks::ownership::cluster_destroy_notes::plan_destroys_cluster_of_name;
+use crate::blocks::ownership::cluster_destroy_notes::{
+    plan_destroys_cluster_of_name, refuse_delete_beside_targeted_member,
+};
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::serials::{expiring_serials, hcl_to_revoke, revocation_settings};
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::core::topology::ClusterName;
-use crate::etcd::certificates::{ExpiringSerials, share_a_certificate};
+use crate::etcd::certificates::ExpiringSerials;
 use crate::etcd::layout::Layout;
 use crate::fleet::members::revocation::RevocationTarget;
 use crate::fleet::members::revocation::warnings as revocation_warnings;
@@ -49,36 +51,12 @@ fn trusted_client_cas(block: &Value) -> Option<&str> {
 
 /// Revokes the certificates of a deleted resource. An error keeps it in the state.
 pub(super) async fn delete(connections: &Connections, state: &Value, private: &PrivateState) -> Option<Diagnostic> {
-    let cluster_goes = plan_destroys_cluster_of_name(state.get(CERTIFICATE.cluster()), private);
-    revoke(connections, state, private, cluster_goes).await
-}
-
-/// Revokes the certificates with the old name. An update runs after that of its cluster, so it takes the planned servers,
-/// unless the resource moves to another cluster. The old one may be gone then.
-pub(super) async fn rename(
-    connections: &Connections,
-    prior: &Value,
-    planned: &Value,
-    private: &PrivateState,
-) -> Option<Diagnostic> {
-    let cas = trusted_client_cas(prior).zip(trusted_client_cas(planned));
-    if !cas.is_some_and(|(old, new)| share_a_certificate(old, new)) {
-        let private = private.clone().with_flag(PrivateFlag::DeletePlanAllowedUnreachable);
-        return revoke(connections, prior, &private, false).await;
-    }
-    let mut state = prior.clone();
-    state.set(CERTIFICATE.cluster(), planned.get(CERTIFICATE.cluster()).clone());
-    revoke(connections, &state, private, false).await
-}
-
-async fn revoke(
-    connections: &Connections,
-    state: &Value,
-    private: &PrivateState,
-    cluster_goes: bool,
-) -> Option<Diagnostic> {
-    let serials = Some(issued(state)).filter(|serials| !serials.is_empty())?;
     let cluster = state.get(CERTIFICATE.cluster());
+    if let Some(refusal) = refuse_delete_beside_targeted_member(cluster, private) {
+        return Some(refusal);
+    }
+    let cluster_goes = plan_destroys_cluster_of_name(cluster, private);
+    let serials = Some(issued(state)).filter(|serials| !serials.is_empty())?;
     let name = state.known(CERTIFICATE.cluster().name()).and_then(|name| ClusterName::parse(name).ok());
     let layout = name.and_then(|name| Layout::new(&name, None).ok());
     let servers = from_value(state.get(CERTIFICATE.cluster().servers())).ok();
@@ -101,6 +79,7 @@ async fn revoke(
         connections,
         layout: &layout,
         servers,
+        leaving_server: None,
         trusted_client_cas,
         unrevoked: revocation_settings(state.get(CERTIFICATE.cluster().tls())).unrevoked,
         closes_connections: !cluster_goes,

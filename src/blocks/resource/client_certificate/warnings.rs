@@ -3,8 +3,8 @@
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::plugin::diagnostics::Diagnostic;
 
-const EFFECT_AND_WAYS_OUT: &str = "The members then close the connections of all clients, so the running requests of other clients fail once. A \
-    revoked client at 127.0.0.1 keeps its connection until you invoke `etcd_restart`.\n\nIf you only renamed the block, add a `moved` block. If the \
+const EFFECT_AND_WAYS_OUT: &str = "The members then close the connections of all clients, so the running requests of other clients fail once.\n\n\
+    If you only renamed the block, add a `moved` block. If the \
     client needs its certificate for longer, put the number into `tls.unrevoked` of the cluster, and apply that first, on its own.";
 
 /// `serials` is empty if the plan does not show which certificate is replaced.
@@ -15,7 +15,13 @@ pub(crate) fn certificate_will_be_revoked(client: &str, serials: Vec<String>, is
     };
     let condition = if is_name_unknown { " if its common_name changes" } else { "" };
     let summary = format!("The apply revokes the certificate of {client}{condition}");
-    Diagnostic::warning("certificate-will-be-revoked", summary, format!("{numbers}. {EFFECT_AND_WAYS_OUT}"))
+    let retry = match is_name_unknown {
+        true => {
+            "\n\nIf the name changes, this apply stops with \"inconsistent final plan\", and revokes nothing. Apply again then."
+        }
+        false => "",
+    };
+    Diagnostic::warning("certificate-will-be-revoked", summary, format!("{numbers}. {EFFECT_AND_WAYS_OUT}{retry}"))
 }
 
 pub(crate) fn certificate_name_moves(name: &str) -> Diagnostic {

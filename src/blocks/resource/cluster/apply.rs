@@ -44,13 +44,15 @@ pub(super) async fn create_or_update(
         Ok((apply, state)) => apply.run(state, &mut diagnostics).await,
         Err(errors) => Err(errors),
     };
-    match result {
+    let mut response = match result {
         Ok((state, private)) => ApplyResponse { state, private: private.encode(), diagnostics },
         Err(errors) => {
             diagnostics.append(errors);
             ApplyResponse::unchanged(request.prior, request.private, diagnostics)
         }
-    }
+    };
+    certificate_revocation::store_handed_over(connections, &mut response);
+    response
 }
 
 type Outcome = ReconcileClusterOutcome<BootstrapSnapshot>;
@@ -139,6 +141,11 @@ impl<'a> ClusterApply<'a> {
         }
 
         let outcome = self.reconcile(&backend, diagnostics).await?;
+        // A generated CA is new, and has signed none of the snapshot's certificates.
+        let has_own_ca = state.known(CLUSTER.tls().client_ca_certificate()).is_some();
+        if let Some(restored) = outcome.bootstrap_snapshot.as_ref().filter(|_| has_own_ca) {
+            certificate_revocation::hand_over_from_snapshot(self.connections, &state, &restored.snapshot).await;
+        }
         let remaining_servers = servers_still_in_cluster(&outcome.removed_server_cleanup_outcomes);
         backend.close_ssh_links_of_removed_servers(&remaining_servers).await;
 
@@ -237,6 +244,7 @@ impl<'a> ClusterApply<'a> {
                 let target = snapshot_rollback::RollbackTargetCluster {
                     cluster: &self.cluster,
                     topology: &self.topology,
+                    state,
                     known_revision_of_old_cluster: old_revision,
                 };
                 let (record, mut diagnostics) =
@@ -318,6 +326,7 @@ impl<'a> ClusterApply<'a> {
     fn private_state(&self, state: &Value, outcome: &Outcome, bumped_revision: Option<i64>) -> ClusterPrivateState {
         let unwritten_servers = outcome.unreachable_servers.keys().cloned().collect();
         let mut private = ClusterPrivateState::with_unwritten_peer_addresses(unwritten_servers);
+        private.handed_over_serials = self.prior_private.handed_over_serials.clone();
         private.servers_done_with_adoption = self.prior_private.servers_done_with_adoption.clone();
 
         let prior = &self.request.prior;

@@ -8,15 +8,20 @@ use crate::ambient::clock;
 use crate::backend::etcd::cluster::certificates;
 use crate::backend::etcd::cluster::observation::{ServerObservation, ca_digests};
 use crate::config::model::cluster::ClusterModel;
-use crate::config::model::serials::{expiring_serials, revoked_certificates_value, serials_of_list};
+use crate::config::model::private_state::ClusterPrivateState;
+use crate::config::model::serials::{
+    expiring_serials, revocation_settings, revoked_certificates_value, serials_of_list,
+};
 use crate::config::schema::cluster::{CLUSTER, TLS};
 use crate::core::topology::ClusterName;
-use crate::etcd::certificates::{Serial, parse_revocation_entry};
+use crate::etcd::certificates::{ExpiringSerials, Serial, parse_revocation_entry};
 use crate::etcd::layout::Layout;
 use crate::fleet::members::revocation::RevocationTarget;
 use crate::fleet::servers::connections::Connections;
+use crate::plugin::block::ApplyResponse;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::value::Value;
+use crate::store::store_selection::VerifiedLocalSnapshot;
 
 /// How much of an invalid entry its error shows.
 const MAX_QUOTED_CHARS: usize = 60;
@@ -37,7 +42,9 @@ pub(super) fn validate(config: &Value) -> Diagnostics {
             Some(Diagnostic::error("This certificate can't be revoked", format!("{excerpt:?}: {error}.")).at(list))
         })
     });
-    errors.collect()
+    let settings = revocation_settings(tls);
+    let in_both = settings.revoked.intersection(&settings.unrevoked).map(refusals::certificate_in_both_lists);
+    errors.chain(in_both).collect()
 }
 
 /// Plans `revoked_certificates`. Only a refresh changes them.
@@ -45,11 +52,39 @@ pub(super) fn plan_revoked_certificates(prior: &Value, planned: &mut Value) {
     planned.set(CLUSTER.revoked_certificates(), prior.get(CLUSTER.revoked_certificates()).clone());
 }
 
-/// Adds to `revoked_certificates` what deletes have left on the servers that have a member of this cluster.
-pub(super) fn refresh_revoked_certificates(state: &mut Value, servers: &[&ServerObservation]) {
-    let cas = ca_digests(state.known(CLUSTER.certificate_authorities().client().trusted()).unwrap_or_default());
+fn trusted_client_cas(cluster: &Value) -> &str {
+    cluster.known(CLUSTER.certificate_authorities().client().trusted()).unwrap_or_default()
+}
+
+/// Gives the members of this apply the numbers that the snapshot carries.
+pub(super) async fn hand_over_from_snapshot(
+    connections: &Connections,
+    state: &Value,
+    snapshot: &VerifiedLocalSnapshot,
+) {
+    connections.revoked_in_process().hand_over(trusted_client_cas(state), &snapshot.read_revoked().await);
+}
+
+/// Stores the numbers that this apply has revoked or was handed, since there may be no server that has them.
+pub(super) fn store_handed_over(connections: &Connections, response: &mut ApplyResponse) {
+    let mut private = ClusterPrivateState::decode(&response.private);
+    let (in_process, cas) = (connections.revoked_in_process(), trusted_client_cas(&response.state));
+    in_process.hand_over(cas, &ExpiringSerials::from_lines(&private.handed_over_serials));
+    private.handed_over_serials = in_process.of_cluster(cas).to_string();
+    response.private = private.encode();
+}
+
+/// Adds to `revoked_certificates` what the last apply has stored, and what deletes have left on the servers that have a
+/// member of this cluster.
+pub(super) fn refresh_revoked_certificates(
+    state: &mut Value,
+    private: &mut ClusterPrivateState,
+    servers: &[&ServerObservation],
+) {
+    let cas = ca_digests(trusted_client_cas(state));
     let own_servers = servers.iter().filter(|server| !server.peer_and_client_ca_digests[1].is_disjoint(&cas));
-    let revoked = expiring_serials(state.get(CLUSTER.revoked_certificates()));
+    let handed_over = ExpiringSerials::from_lines(&std::mem::take(&mut private.handed_over_serials));
+    let revoked = expiring_serials(state.get(CLUSTER.revoked_certificates())).with(&handed_over);
     let revoked = own_servers.fold(revoked, |revoked, server| revoked.with(&server.revoked_serials));
     state.set(CLUSTER.revoked_certificates(), revoked_certificates_value(&revoked.unexpired_at(clock::now())));
 }

@@ -96,7 +96,7 @@ impl ClusterResource {
 
         let data_warnings = self.record_member_data(cluster, &observations, private, &mut state).await;
         let reached_servers: Vec<&ServerObservation> = observations.values().flatten().collect();
-        super::certificate_revocation::refresh_revoked_certificates(&mut state, &reached_servers);
+        super::certificate_revocation::refresh_revoked_certificates(&mut state, private, &reached_servers);
         note_revoked_certificates(&self.connections, &state);
         if !unfinished_rollback::detect(&self.connections, cluster.token(), &reached_servers) {
             diagnostics.append(data_warnings);

@@ -212,3 +212,12 @@ pub(crate) fn recovery_same_token() -> Diagnostic {
 fn recovery_refusal(code: &'static str, detail: impl Into<String>) -> Diagnostic {
     Diagnostic::refusal(code, "Invalid `recovery` block", detail)
 }
+
+pub(crate) fn certificate_in_both_lists(serial: &Serial) -> Diagnostic {
+    let detail = format!(
+        "`tls.revoked` and `tls.unrevoked` both list the number {serial}. To lock its client out, remove it from `tls.unrevoked`. To let \
+         the client in, remove it from `tls.revoked`."
+    );
+    Diagnostic::refusal("certificate-in-both-lists", "A certificate is both revoked and unrevoked", detail)
+        .at(CLUSTER.tls().unrevoked())
+}

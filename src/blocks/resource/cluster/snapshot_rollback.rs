@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use super::certificate_revocation;
 use super::recovery::{self, PlannedRecovery, RecoverySource};
 use super::refusals;
 use super::restore_plan;
@@ -148,6 +149,7 @@ fn unusable_snapshot_error(reason: &str) -> Diagnostic {
 pub(super) struct RollbackTargetCluster<'a> {
     pub cluster: &'a ClusterModel,
     pub topology: &'a Topology,
+    pub state: &'a Value,
     /// A revision that the old cluster is known to have reached, according to its state.
     pub known_revision_of_old_cluster: i64,
 }
@@ -164,6 +166,7 @@ pub(super) async fn run_rollback(
         Ok(snapshot) => snapshot,
         Err(error) => return (None, error.into()),
     };
+    certificate_revocation::hand_over_from_snapshot(old_backend.connections, target.state, &snapshot).await;
 
     let mut servers_at_old_addresses = old_backend.prior_cluster.servers.clone();
     let moved_servers = servers_with_changed_ssh_route(&servers_at_old_addresses, &target.cluster.servers);

@@ -4,7 +4,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use time::{Duration, OffsetDateTime};
 
 use super::ca_rotation_phases::{ROTATION_PHASE_REISSUING_CERTS, ROTATION_PHASE_TRUSTING_BOTH_CAS};
-use super::certificate_authorities::plan_cas;
+use super::certificate_authorities::{RotationContext, plan_cas};
 use crate::config::model::ca_checks::{check_ca_private_key, check_cas};
 use crate::config::schema::cluster::{CA, CLUSTER_CAS};
 use crate::config::schema::member::MEMBER;
@@ -43,10 +43,14 @@ fn cluster_with_own_cas(peer: &str, client: &str) -> Value {
     Value::object([("tls", Value::object(tls))])
 }
 
-/// Runs the CA checks, and returns the text of each diagnostic and whether any of them is an error.
+const ISSUER_CODES: [&str; 2] = ["authority-is-intermediate", "authority-with-issuer"];
+
+/// Runs the CA checks, and returns the text of each diagnostic without one of [`ISSUER_CODES`], and whether any is an
+/// error.
 fn ca_check_messages(prior: &Value, planned: &Value) -> (Vec<String>, bool) {
     let diagnostics = check_cas(prior, planned, OffsetDateTime::now_utc());
-    let texts = diagnostics.iter().map(|one| format!("{}: {}", one.summary, one.detail)).collect();
+    let about_both = diagnostics.iter().filter(|one| !one.code.is_some_and(|code| ISSUER_CODES.contains(&code)));
+    let texts = about_both.map(|one| format!("{}: {}", one.summary, one.detail)).collect();
     (texts, diagnostics.has_errors())
 }
 
@@ -77,27 +81,78 @@ fn peer_and_client_cas_with_a_common_issuer_are_refused() {
         let (texts, refused) = ca_check_messages(&Value::Null, &planned);
         assert!(refused && texts.len() == 1 && texts[0].contains(word), "{word}: {texts:?}");
         // A cluster that already has these CAs gets only a warning, so that other changes remain possible.
-        let (texts, refused) = ca_check_messages(&planned, &planned);
+        let (texts, refused) = ca_check_messages(&with_cas_in_use(&peer, &client), &planned);
         assert!(!refused && texts[0].contains(word), "{word}: {texts:?}");
     }
 }
 
 #[test]
 fn an_issuer_that_is_missing_from_the_chain_is_reported() {
-    let (one, other) = (generate_root_ca("one"), generate_root_ca("other"));
+    let one = generate_root_ca("one");
     let between = generate_certificate("between", Some(&one), true, 900);
     let clients = generate_certificate("clients", Some(&between), true, 900);
     let (texts, refused) = ca_check_messages(&Value::Null, &cluster_with_own_cas(&one.pem, &clients.pem));
     assert!(!refused && texts.len() == 1, "{texts:?}");
     assert!(texts[0].contains("CN=between signed CN=clients"), "{texts:?}");
-    // Its whole chain leads to another root.
-    let chain = format!("{}{}{}", clients.pem, between.pem, one.pem);
-    assert_eq!(ca_check_messages(&Value::Null, &cluster_with_own_cas(&other.pem, &chain)), (vec![], false));
     // A peer CA that can't sign other CAs.
     let mut last = generate_root_ca("last");
     last.params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     let last = last.params.self_signed(&last.key).unwrap().pem();
     assert_eq!(ca_check_messages(&Value::Null, &cluster_with_own_cas(&last, &clients.pem)), (vec![], false));
+}
+
+fn with_cas_in_use(peer: &str, client: &str) -> Value {
+    let ca = |pem: &str| Value::object([("certificate", pem.into()), ("trusted", pem.into())]);
+    let mut cluster = cluster_with_own_cas(peer, client);
+    cluster.set("certificate_authorities", Value::object([("peer", ca(peer)), ("client", ca(client))]));
+    cluster
+}
+
+#[test]
+fn a_new_ca_may_not_come_with_its_issuer() {
+    let (peers, root) = (generate_root_ca("peers").pem, generate_root_ca("company"));
+    let alone = generate_certificate("clients", Some(&root), true, 900).pem;
+    let chain = format!("{alone}{}", root.pem);
+    let check = |prior: &Value, planned: &Value| {
+        let findings = check_cas(prior, planned, OffsetDateTime::now_utc());
+        let code = findings.iter().filter_map(|one| one.code).find(|code| ISSUER_CODES.contains(code));
+        (code, findings.has_errors())
+    };
+    let [is_intermediate, with_issuer] = ISSUER_CODES.map(Some);
+    let (with_alone, with_chain) = (with_cas_in_use(&peers, &alone), with_cas_in_use(&peers, &chain));
+    assert_eq!(check(&Value::Null, &with_alone), (is_intermediate, false));
+    assert_eq!(check(&with_alone, &with_alone), (None, false));
+    assert_eq!(check(&Value::Null, &with_chain), (with_issuer, true));
+    assert_eq!(check(&Value::Null, &cluster_with_own_cas(&chain, &peers)), (with_issuer, true));
+    assert_eq!(check(&with_alone, &with_chain), (with_issuer, true));
+    assert_eq!(check(&with_chain, &with_chain), (with_issuer, false));
+    let mut restored = with_chain;
+    restored.set("restore", Value::object([("snapshot_file", "main.db".into())]));
+    assert_eq!(check(&Value::Null, &restored), (with_issuer, false));
+}
+
+#[test]
+fn removing_the_root_from_a_chain_begins_a_rotation() {
+    let (peers, root) = (generate_root_ca("peers").pem, generate_root_ca("company"));
+    let alone = generate_certificate("clients", Some(&root), true, 900).pem;
+    let chain = format!("{alone}{}", root.pem);
+    let rotation = |client: &str| {
+        let mut planned = cluster_with_own_cas(&peers, client);
+        plan_cas(&with_cas_in_use(&peers, &chain), &mut planned, &RotationContext::default(), &mut Diagnostics::new());
+        planned.entry("rotation").clone()
+    };
+    assert_eq!(rotation(&alone), ROTATION_PHASE_TRUSTING_BOTH_CAS.into());
+    assert_eq!(rotation(&format!("subject=clients\n{chain}")), Value::Null);
+}
+
+#[test]
+fn a_number_is_in_one_list_only() {
+    let is_refused = |unrevoked: &str| {
+        let list = |entry: &str| Value::List(vec![entry.into()]);
+        let tls = Value::object([("revoked", list("0A")), ("unrevoked", list(unrevoked))]);
+        super::certificate_revocation::validate(&Value::object([("tls", tls)])).has_errors()
+    };
+    assert!(is_refused("a") && !is_refused("b"));
 }
 
 #[test]

@@ -37,13 +37,13 @@ pub(crate) fn revocation_dropped(serials: Vec<String>) -> Diagnostic {
 pub(crate) fn old_certificates_stay_valid(is_restore: bool) -> Diagnostic {
     let (cause, rotation) = match is_restore {
         true => (
-            "The restored cluster has your own client CA. If the lost cluster had it too, all certificates from that time work, even \
-             the revoked ones, and no delete of this state revokes them.",
+            "The restored cluster has your own client CA. If the lost cluster had it too, the certificates from that time work, except \
+             those that were deleted before the snapshot. No delete of this state revokes them.",
             "put a new CA into `tls.client_ca_certificate`",
         ),
         false => (
-            "The rollback reached no server of the old cluster. Only those servers knew which certificates the last apply had \
-             deleted, so such certificates work again.",
+            "The rollback reached no server of the old cluster. If the last apply deleted certificates after the snapshot, only those \
+             servers knew, and the certificates work again.",
             "set `tls.ca_rotation` to a new value",
         ),
     };
@@ -184,7 +184,7 @@ pub(crate) fn rollback_planned(
 ) -> Diagnostic {
     let detail = format!(
         "The snapshot {snapshot_file} {snapshot_time_phrase}, and has the revision {snapshot_revision}. The apply stops all members, renames their data, and starts a new \
-         cluster from that snapshot, with the same CAs and endpoints. All later writes are lost. If you don't want that, don't apply this \
+         cluster from that snapshot, with the same CAs and endpoints. All later writes are lost, and users that were deleted since are back. If you don't want that, don't apply this \
          plan. Once an apply has stopped the members, it has to be finished."
     );
     Diagnostic::warning("rollback-planned", format!("Cluster {cluster} will be rolled back"), detail)

@@ -16,6 +16,7 @@ use crate::fleet::members::member_removal::{DeleteRequest, unreached_quorum};
 use crate::fleet::members::observe_service::exclude_servers_of_other_clusters;
 use crate::fleet::members::ownership_claim::MemberOwner;
 use crate::fleet::members::removal_outcome::{RemovalOutcome, delete_error};
+use crate::fleet::members::revocation::RevocationTarget;
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::servers::mounts;
 use crate::fleet::servers::warnings as server_fault_warnings;
@@ -57,6 +58,11 @@ impl MemberResource {
                 &other_cluster_servers.servers,
             );
             return warning.into();
+        }
+        // The member's machine may be back from an image, with a certificate that only the other servers know as revoked.
+        if let Some(target) = RevocationTarget::for_cluster(&self.connections, &member.cluster, &decoded.layout) {
+            let recorded = Box::pin(target.read_revoked()).await.unwrap_or_default();
+            self.connections.revoked_in_process().note(member.cluster.revocation_settings().list(&recorded));
         }
         let steps = MemberRemoval {
             connections: &self.connections,

@@ -10,6 +10,7 @@ use crate::config::model::serials::hcl_to_revoke;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer};
+use crate::fleet::servers::revoked_in_process::Revocation;
 use crate::plugin::diagnostics::{Diagnostics, Severity};
 use crate::plugin::value::Value;
 
@@ -66,12 +67,16 @@ impl MemberResource {
         match self.connections.connect(server, REFRESH_TIMEOUT).await {
             Ok(_) => refusals::leaving_not_lost(name).into(),
             Err(_) => {
-                let for_peers = issued_certificates::installed_for_peers(state);
-                let serials = issued_certificates::issued(state).without(&for_peers);
-                let warning = warnings::member_forgotten(name, hcl_to_revoke(&for_peers));
-                // If no server takes the numbers, the new members of this apply do.
-                let revocation = removal::revoke(&self.connections, member, &decoded.layout, serials, false).await;
-                let revocation = revocation.filter(|revocation| !revocation.is_lost());
+                let mut still_valid = issued_certificates::installed_for_peers(state);
+                let serials = issued_certificates::issued(state).without(&still_valid);
+                // If no server takes the numbers, the cluster's update does, unless the apply fails before it.
+                let revocation =
+                    removal::revoke(&self.connections, member, &decoded.layout, serials.clone(), false).await;
+                let revocation = revocation.filter(Revocation::is_on_any_server);
+                if revocation.is_none() {
+                    still_valid.extend(serials.serials());
+                }
+                let warning = warnings::member_forgotten(name, hcl_to_revoke(&still_valid));
                 let owner = format!("the member on server {name}");
                 revocation
                     .and_then(|revocation| revocation.diagnostic(&owner, Severity::Warning))

@@ -327,9 +327,9 @@ pub(crate) fn peers_not_connected(server: &str, undialed_peer_descriptions: &[St
     Diagnostic::warning("peers-not-connected", summary, detail).at(MEMBER.cluster().servers())
 }
 
-pub(crate) fn member_forgotten(server: &str, peer_serials_for_tls: Option<String>) -> Diagnostic {
-    let revoke = peer_serials_for_tls.map(|lines| {
-        format!(" If others may have access to it, add its peer certificates to `tls` of the cluster:{lines}")
+pub(crate) fn member_forgotten(server: &str, serials_for_tls: Option<String>) -> Diagnostic {
+    let revoke = serials_for_tls.map(|lines| {
+        format!(" If others may have access to it, add these certificates, which no server has revoked, to `tls` of the cluster:{lines}")
     });
     let detail = format!(
         "The cluster's `recovery` lists the server as permanently lost. Keep its machine off, or delete it.{}",

@@ -89,7 +89,15 @@ impl RoleResource {
         if stored_permissions.is_none() {
             claim.mark_unfinished(api).await?;
         }
-        send_auth_calls(api, calls, None).await?;
+        let loses_access =
+            stored_permissions.is_some_and(|stored| !access::keeps_access(&stored, &[desired_permissions]));
+        let ends_watches = loses_access && is_auth_enabled(api).await?;
+        let sent = send_auth_calls(api, calls, None).await;
+        // The next apply does not know what a failed one has already revoked.
+        if ends_watches {
+            cluster.close_client_connections().await;
+        }
+        sent?;
         Ok(claim.take_ownership(api).await?)
     }
 
@@ -119,8 +127,12 @@ impl RoleResource {
         if entity.is_being_replaced(private) {
             return Ok(entity.mark_as_left_to_next_owner(api).await?);
         }
-        let exists = observe_permissions(api, name).await?.is_some();
-        let calls = access::calls_to_delete_role(name, exists, is_auth_enabled(api).await?)?;
+        let (permissions, is_auth_enabled) = tokio::try_join!(observe_permissions(api, name), is_auth_enabled(api))?;
+        let calls = access::calls_to_delete_role(name, permissions.is_some(), is_auth_enabled)?;
+        // The role root allows everything without any permission.
+        if let Some(permissions) = permissions.filter(|_| name != access::ROOT) {
+            TargetCluster::from_block(&self.connections, prior)?.record_deleted_role(name, permissions);
+        }
         send_auth_calls(api, calls, None).await?;
         Ok(entity.delete_owner_record(api).await?)
     }

@@ -89,9 +89,15 @@ impl UserResource {
         if entity.is_being_replaced(private) {
             return Ok(entity.mark_as_left_to_next_owner(api).await?);
         }
-        let exists = api.user_roles(name, REFRESH_TIMEOUT).await?.is_some();
-        let calls = access::calls_to_delete_user(name, exists, is_auth_enabled(api).await?)?;
-        send_auth_calls(api, calls, None).await?;
+        let roles = async { Ok(api.user_roles(name, REFRESH_TIMEOUT).await?) };
+        let (roles, is_auth_enabled) = tokio::try_join!(roles, is_auth_enabled(api))?;
+        let sent =
+            send_auth_calls(api, access::calls_to_delete_user(name, roles.is_some(), is_auth_enabled)?, None).await;
+        // A request that has timed out may still have deleted the user.
+        if is_auth_enabled {
+            TargetCluster::from_block(&self.connections, prior)?.close_client_connections().await;
+        }
+        sent?;
         password_record::delete(api, prior).await?;
         Ok(entity.delete_owner_record(api).await?)
     }

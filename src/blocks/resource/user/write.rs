@@ -45,11 +45,20 @@ pub(super) async fn write_user(
         Some(observed) if sets_password => password_record::write(api, &request.planned, observed.password).await?,
         Some(_) => {}
     }
+    let loses_access = match observed.as_ref().filter(|_| is_auth_enabled) {
+        Some(observed) => sets_password || loses_role(cluster, api, &request.prior, observed, &desired).await?,
+        None => false,
+    };
     // The roles come first, so that a missing role fails before the old password has stopped working.
-    send_auth_calls(api, desired.calls(observed.as_ref().map(|user| &user.roles)), password).await?;
-    if sets_password && observed.is_some() {
-        change_password(api, &request.planned, &desired, password).await?;
+    let mut sent = send_auth_calls(api, desired.calls(observed.as_ref().map(|user| &user.roles)), password).await;
+    if sent.is_ok() && sets_password && observed.is_some() {
+        sent = change_password(api, &request.planned, &desired, password).await;
     }
+    // The next apply does not know what a failed one has already taken away.
+    if loses_access {
+        cluster.close_client_connections().await;
+    }
+    sent?;
     let write_records = async {
         if sets_password || step == PasswordStep::Record {
             password_record::write(api, &request.planned, Some(desired.password)).await?;
@@ -71,6 +80,18 @@ pub(super) async fn write_user(
         PasswordStep::Keep if owner == Owner::OtherTerraformObject => Some(warnings::access_user_taken(user)),
         PasswordStep::Keep | PasswordStep::Record | PasswordStep::Set => None,
     })
+}
+
+/// The state counts too, since etcd has already revoked a role that this apply has deleted.
+async fn loses_role(
+    cluster: &TargetCluster<'_>,
+    api: &MemberApi,
+    prior: &Value,
+    observed: &ObservedUser,
+    desired: &DesiredUser,
+) -> Result<bool, AccessError> {
+    let lost = &(&observed.roles | &role_names(prior)) - &desired.roles;
+    Ok(!lost.is_empty() && !cluster.were_roles_only_renamed(api, &lost, &desired.roles).await?)
 }
 
 fn user_plan(ApplyRequest { prior, planned, .. }: &ApplyRequest, owner: Owner) -> UserPlan {

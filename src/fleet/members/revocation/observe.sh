@@ -8,5 +8,6 @@ tell_revocations "$etc"
 tell_file settings "$etc/revocation-settings"
 tell_pem client-ca "$etc/pki/client-ca.crt"
 tell_file config "$etc/etcd.yaml"
-if [ -f "$etc/restart-pending" ]; then tell restart-pending yes; fi
+# A mark for connections that stayed open says nothing about the list.
+if [ -f "$etc/restart-pending" ] && ! grep -qx clients "$etc/restart-pending"; then tell restart-pending yes; fi
 if grep -qs '^listen-client-http-urls:' "$etc/etcd.yaml"; then tell version-with-http-urls "$(version_of "$(unit_program "etcd-$cluster.service")")"; fi

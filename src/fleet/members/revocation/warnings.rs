@@ -1,6 +1,6 @@
 //! The messages of a delete that revokes. `docs/guides/codes.md` lists their codes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::etcd::certificates::Serial;
 use crate::plugin::diagnostics::{Diagnostic, Severity};
@@ -18,6 +18,15 @@ pub(crate) fn revocation_pending(owner: &str, reasons: Vec<String>, lines_for_tl
     );
     let summary = format!("The certificates of {owner} are not refused everywhere yet");
     Diagnostic::warning("revocation-pending", summary, detail)
+}
+
+pub(crate) fn clients_stay_connected(reasons_by_server: &BTreeMap<String, String>) -> Diagnostic {
+    let lines = Vec::from_iter(reasons_by_server.iter().map(|(server, reason)| format!("- {server}: {reason}")));
+    let detail = format!(
+        "etcd refuses new requests of those who lost access in this apply. But their open watches go on at these servers:\n\n{}",
+        lines.join("\n")
+    );
+    Diagnostic::warning("clients-stay-connected", "Clients that lost access may still receive changes", detail)
 }
 
 pub(crate) fn certificate_stays_unrevoked(owner: &str, serials: BTreeSet<Serial>) -> Diagnostic {

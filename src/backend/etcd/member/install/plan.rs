@@ -75,8 +75,9 @@ impl MemberApplyContext<'_> {
         let revoked = self.certificates_of_apply.revoked();
         let mut files = Vec::new();
         let mut parts_needing_steps = Vec::new();
-        let mut restart_reasons =
-            BTreeSet::from_iter(observed.service.restart_pending.then_some(RestartReason::InterruptedBeforeRestart));
+        // A mark that came after the plan waits for a plan that shows the restart.
+        let is_marked = observed.service.restart_pending && !self.plan.promised_no_restart;
+        let mut restart_reasons = BTreeSet::from_iter(is_marked.then_some(RestartReason::InterruptedBeforeRestart));
         for part in MEMBER_PARTS {
             let differences = part.compare_with_desired(self.part_context(observed, &certificates, &revoked))?;
             restart_reasons.extend(
@@ -90,7 +91,6 @@ impl MemberApplyContext<'_> {
         }
         if self.plan.promised_no_restart
             && observed.service.state == MemberServiceState::Running
-            && !observed.service.restart_pending
             && !restart_reasons.is_empty()
         {
             let reasons = restart_reasons.into_iter().collect();

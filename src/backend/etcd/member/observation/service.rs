@@ -19,7 +19,8 @@ pub(crate) struct ObservedService {
     pub started_recently: bool,
     /// The member's current process, with the number of its restarts by systemd.
     pub process: Option<ServiceProcess>,
-    /// Whether an interrupted run has written files that the member still has to be restarted for.
+    /// Whether the member still has to be restarted: for the files of an interrupted run, or to end its clients'
+    /// connections.
     pub restart_pending: bool,
     /// Whether the wrapper `etcdctl-<cluster>` is missing from root's path, although a directory on it could hold it.
     pub lacks_etcdctl_wrapper: bool,

@@ -108,7 +108,7 @@ impl MemberPart for RevocationsPart {
         let sum = context.observed.file_checksums.get(&file.path).map_or("", String::as_str);
         let script = write_unless_changed(script, layout, &[(layout.revoked_serials_file(), sum)], &[file]);
         Ok(match context.observed.config_file_contents.as_deref().filter(|_| list_gains_deleted_certificate(context)) {
-            Some(configuration) => client_connections::add_close_steps(script, configuration),
+            Some(configuration) => client_connections::add_close_steps(script, layout, configuration),
             None => script,
         })
     }
