@@ -250,7 +250,7 @@ fn a_move_revokes_the_old_machines_certificates_and_none_that_a_server_shows() -
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restore_onto_an_own_client_ca_warns_that_old_certificates_work() -> Result<()> {
-    let lab = LabSpec::standard(&lab_prefix("revoke-stored")).only_hosts(&["a1", "b1"]).start()?;
+    let lab = LabSpec::standard(&lab_prefix("revoke-restored")).only_hosts(&["a1", "b1"]).start()?;
     let lost = Terraform::new(&lab, "1.15")?;
     let outputs = "output \"ca\" {\nvalue = etcd_cluster.main.certificate_authorities.client\nsensitive = true\n}
         output \"revoked\" { value = etcd_cluster.main.revoked_certificates }\n";
