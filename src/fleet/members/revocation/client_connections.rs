@@ -11,7 +11,7 @@ use crate::etcd::{urls, yaml};
 use crate::fleet::members::survey::CONNECT_TIMEOUT;
 use crate::fleet::servers::parallel::run_on_each_server;
 use crate::fleet::servers::revoked_in_process::RevocationOnServer;
-use crate::host::{Host, RunError, Script, ScriptOutput};
+use crate::host::{Host, RunError, Script, ScriptOutput, manual_commands};
 use crate::plugin::diagnostics::Diagnostic;
 
 /// Extends a script so that it closes the connections to the client ports of the member with this configuration file.
@@ -54,8 +54,8 @@ impl RevocationTarget<'_> {
         last_closings.insert(self.batch(), began_at);
 
         let mut reasons = BTreeMap::new();
-        let restart =
-            format!("Run `systemctl restart {}` there, while the other members are healthy.", self.layout.unit_name());
+        let command = manual_commands::restart_on_any_init_system(&format!("etcd-{}", self.layout.cluster()));
+        let restart = format!("Run `{command}` there, while the other members are healthy.");
         for (server, result) in results {
             let (effect, unknown_servers) =
                 result.unwrap_or_else(|error| (RevocationOnServer::NotWritten(error.to_string()), Vec::new()));
