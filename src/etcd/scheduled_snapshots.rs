@@ -7,6 +7,8 @@
 pub mod bucket;
 pub mod copy_marks;
 
+use sha2::{Digest as _, Sha256};
+
 use super::layout::{Layout, PathError, ServerPath};
 use super::snapshot::series::Series;
 use super::snapshot::{REVOKED_KEY_PREFIX, name};
@@ -27,6 +29,8 @@ const DIRS_DELETED_WITH_MEMBER: [&str; 5] =
 /// The settings of a server's scheduled snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScheduledSnapshotSettings {
+    /// Whether the user has not asked for these snapshots. They then take little room, and their service never fails.
+    pub is_default: bool,
     /// When snapshots are taken, as a systemd calendar expression.
     pub calendar_expression: String,
     /// How many snapshots are kept on the server at most.
@@ -61,6 +65,15 @@ impl ScheduledSnapshotSettings {
         let metrics = self.publishes_metrics.then_some(textfile_metrics::METRICS_DIR);
         std::iter::once(self.directory.as_str()).chain(metrics).collect()
     }
+}
+
+/// How many of the default snapshots a server keeps.
+pub const DEFAULT_DAYS_KEPT: u32 = 7;
+
+/// Once a day. The hour comes from the names, so that a cluster's snapshots are spread over the day.
+#[must_use]
+pub fn default_schedule(cluster: &str, server: &str) -> String {
+    format!("*-*-* {:02}:00", Sha256::digest(format!("{cluster}/{server}"))[0] % 24)
 }
 
 /// The default directory for a cluster's scheduled snapshots on a server.
@@ -200,6 +213,7 @@ pub fn render_script(layout: &Layout, settings: &ScheduledSnapshotSettings) -> S
     }
     let series = settings.series_variable();
     let restored = if settings.is_restored { "yes" } else { "no" };
+    let is_default = if settings.is_default { "yes" } else { "no" };
     let revoked = layout.revoked_serials_file();
     let founded_empty = layout.empty_bootstrap_time_file();
     let (data, quota) = (layout.data_dir(), settings.quota_bytes);
@@ -213,6 +227,7 @@ cluster={}
 unit={}
 directory={}
 keep={}
+is_default={is_default}
 series={series}
 restored={restored}
 founded_empty={founded_empty}

@@ -117,7 +117,7 @@ variable "servers" {
 }
 
 variable "snapshots" {
-  description = "`snapshots` of `etcd_member`. By default each server keeps snapshots on its own disk."
+  description = "`snapshots` of `etcd_member`. By default each server keeps hourly snapshots on its own disk, and with null daily ones."
   type        = any
   default     = { schedule = "hourly" }
 }

@@ -60,6 +60,7 @@ script=/etc/etcd/$cluster/scheduled-snapshot
 if [ -z "$k3s" ] && [ -f "$script" ]; then
   directory=$(file_setting directory "$script")
   tell snapshots.directory "$directory"
+  tell snapshots.is-default "$(file_setting is_default "$script")"
   if is_silent "$directory"; then
     tell snapshots.silent yes
     directory=/dev/null

@@ -9,6 +9,8 @@ use crate::host::{ScriptOutput, UnitProperties};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ScheduledSnapshotsStatus {
     pub directory: String,
+    /// Whether the member has no `snapshots`, so that no error of these is a problem of the cluster.
+    pub is_default: bool,
     pub snapshot_count: usize,
     pub newest_snapshot: Option<NewestSnapshot>,
     /// When the newest snapshot in the bucket was taken.
@@ -65,6 +67,7 @@ impl ScheduledSnapshotsStatus {
         let silence = output.value("snapshots.silent").map(|_| format!("{directory} does not respond"));
         Some(Self {
             directory,
+            is_default: output.value("snapshots.is-default") == Some("yes"),
             snapshot_count,
             newest_snapshot: newest,
             newest_in_bucket_taken_at: copied.map(|name| name.taken_at_rfc3339()),

@@ -12,7 +12,7 @@ tell_file peer-ca "$etc/pki/peer-ca.crt"
 tell_file client-ca "$etc/pki/client-ca.crt"
 if [ -f "$etc/return-leader" ]; then tell leader-networks "$(file_setting '#leader_networks' "$etc/return-leader")"; fi
 timer=etcd-snapshot@$cluster.timer
-if has_unit "$timer" && [ -f "$etc/scheduled-snapshot" ]; then
+if has_unit "$timer" && [ -f "$etc/scheduled-snapshot" ] && [ "$(file_setting is_default "$etc/scheduled-snapshot")" != yes ]; then
   tell snapshots.schedule "$(unit_schedule "$timer")"
   for key in keep directory; do tell snapshots.$key "$(file_setting "$key" "$etc/scheduled-snapshot")"; done
 fi

@@ -18,6 +18,8 @@ use crate::plugin::value::{Value, from_value};
 
 /// How many scheduled snapshots a server keeps by default.
 pub const DEFAULT_SNAPSHOTS_KEPT: u32 = 24;
+/// The `schedule` that turns snapshots off.
+pub const NEVER: &str = "never";
 pub const DEFAULT_S3_REGION: &str = "us-east-1";
 /// The default directory (key prefix) for snapshots in a bucket.
 pub const DEFAULT_BUCKET_DIRECTORY: &str = "etcd";
@@ -57,7 +59,8 @@ attributes! {
         /// program on the server, so prefer `close_silent_connections` of the `etcd_cluster` if it works on your
         /// servers. Default: the provider leaves the setting alone.
         pub tcp_retries2: Option<i64> [check(check_tcp_retries2)],
-        /// Makes the server take snapshots on a schedule, without Terraform. Default: none.
+        /// Makes the server take snapshots on a schedule, without Terraform. Default: one a day, of which it keeps seven
+        /// in at most a quarter of the free space.
         pub snapshots: Option<ScheduledSnapshotsModel>,
         /// A separate listener that serves `/metrics` and `/health` without TLS or authentication. A change restarts
         /// the member. Default: only the client port serves these paths.
@@ -168,7 +171,7 @@ attributes! {
     #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
     pub struct ScheduledSnapshotsModel as SCHEDULED {
         /// When to take snapshots, as a systemd calendar expression such as `hourly`, `*-*-* 03:30` or `*:0/15`. Times
-        /// are in the server's time zone, unless the expression names one.
+        /// are in the server's time zone, unless the expression names one. `never` turns snapshots off.
         pub schedule: String [required, check(check_schedule)],
         /// How many snapshots the server keeps. It keeps fewer if the disk runs short of space. Default: 24.
         pub keep: Option<u32> [default(i64::from(DEFAULT_SNAPSHOTS_KEPT)), check(check_keep_on_server)],
@@ -311,7 +314,7 @@ fn check_metrics_port(value: &Value) -> Option<Diagnostic> {
 }
 
 fn check_schedule(value: &Value) -> Option<Diagnostic> {
-    let schedule = value.as_str()?;
+    let schedule = value.as_str().filter(|schedule| *schedule != NEVER)?;
     let problem = calendar_expression::check(schedule).err()?;
     let detail = match cron_schedule::to_calendar_expression(schedule) {
         Some(expression) => format!("{schedule:?} is a cron schedule. Write it in systemd's form: {expression:?}."),

@@ -6,12 +6,16 @@ export LC_ALL=C
 if [ "$reader" = etcdctl ]; then export ETCDCTL_API=3; fi
 draft=$directory/.$cluster.scheduled.partial
 patience=30
+untaken=
 
 # 75 (EX_TEMPFAIL): not now. 1: it was tried, and came to nothing.
 none() {
   rm -f "$draft" "$draft".*
   echo "no snapshot was taken: $2" >&2
-  exit "$1"
+  if [ "$is_default" = no ]; then exit "$1"; fi
+  # A failed unit would raise alerts for what nobody has asked for. Plans read this file instead.
+  if [ -n "$untaken" ]; then printf '%s\n' "$2" >"$untaken"; fi
+  exit 0
 }
 last_line() { sed -n '/[^ ]/h; ${x; s/^Error: //; p}' "$errors"; }
 ctl() {
@@ -121,6 +125,20 @@ make_room() {
   done
 }
 
+# fit_quarter KIB: deletes the oldest own snapshots, but never the newest, until they take at most a quarter of the space that is free without them,
+# together with a new one of this size. Fails if that one alone takes more.
+fit_quarter() {
+  total=0
+  for old in $(own_files); do total=$((total + $(stat -c %s "$old") / 1024)); done
+  quarter=$((($(stat -f -c '%a * %S' "$directory") / 1024 + total) / 4))
+  for old in $(own_files | sed '$d'); do
+    if [ $((total + $1)) -le $quarter ]; then break; fi
+    total=$((total - $(stat -c %s "$old") / 1024))
+    rm -f "$old" && echo "deleted $old for room"
+  done
+  [ "$1" -le $quarter ]
+}
+
 errors=$(mktemp)
 trap 'rm -f "$errors" "$draft" "$draft".*' EXIT
 trap 'exit 1' TERM INT
@@ -133,6 +151,10 @@ loose=$(loose_program "$tools/etcd")
 [ -z "$loose" ] || none 1 "a user other than root can change the programs that take the snapshot ($loose)"
 loose=$(others_write "$directory")
 [ -z "$loose" ] || none 1 "a user other than root can change the files in $directory ($loose)"
+if [ "$is_default" = yes ]; then
+  [ "$(stat -L -c %d "$data" 2>/dev/null)" = "$(stat -L -c %d "$directory")" ] || none 1 "$directory is on another file system than the data"
+  untaken=$directory/.$cluster.untaken
+fi
 # A run that was killed may have left one; there is one run at a time.
 rm -f "$draft" "$draft".*
 # The second time in a certificate is its end. Its year has two digits before 2050.
@@ -154,6 +176,7 @@ until is_fit; do
 done
 
 size=$(($(number "$status" dbSize) / 1048576 + 1))
+if [ "$is_default" = yes ] && ! fit_quarter $((size * 1024)); then none 75 "$size MiB are more than a quarter of the free space in $directory"; fi
 make_room
 
 # A rollback that reaches no old server learns the revoked certificates from this key.
@@ -183,4 +206,6 @@ own_files | grep -vxF "$file" | while read -r old; do
   rm -f "$old" && echo "deleted $old"
   others=$((others - 1))
 done
+rm -f "$directory/.$cluster.untaken"
+if [ "$is_default" = yes ]; then fit_quarter 0; fi
 echo "took $file of $size bytes"

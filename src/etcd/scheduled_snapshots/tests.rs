@@ -12,6 +12,7 @@ const HEALTHY_STATUS_JSON: &str = r#"[{"Endpoint":"e","Status":{"header":{"clust
 fn hourly_schedule(keep: u32) -> (Layout, ScheduledSnapshotSettings) {
     let layout = Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap();
     let what = ScheduledSnapshotSettings {
+        is_default: false,
         calendar_expression: "hourly".into(),
         keep,
         series: Series::parse("3fa9c2d1"),
@@ -418,6 +419,7 @@ fn systemd_accepts_the_unit_files() {
     let main = ClusterName::parse("main").unwrap();
     let layout = Layout::new(&main, None).unwrap();
     let what = ScheduledSnapshotSettings {
+        is_default: false,
         calendar_expression: "*-*-* 03:30 UTC".into(),
         keep: 3,
         series: Series::parse("3fa9c2d1"),
@@ -450,4 +452,36 @@ fn systemd_accepts_the_unit_files() {
     let ours: Vec<&str> = reported.lines().filter(|line| line.contains("etcd-snapshot@")).collect();
     // The message about the missing script has two forms.
     assert!(ours.iter().all(|line| line.contains("not executable") || line.contains("No such file")), "{reported}");
+}
+
+#[test]
+fn the_default_keeps_to_a_quarter_of_the_free_space_and_never_fails() {
+    let server = FakeServer::new(DEFAULT_DAYS_KEPT);
+    let root = server.root.path().display();
+    server.set(&format!("is_default=yes data={root} quota=0"));
+    let set_free_mib = |mib: u32| {
+        let answers = format!("*'%a * %S'*) echo '{mib} * 1048576' ;; *'%a %S'*) echo {mib} 1048576 ;;");
+        server
+            .install_fake_tool("stat", &format!("case $* in {answers} *) PATH=/usr/bin:/bin exec stat \"$@\" ;; esac"));
+    };
+    let old_names = [1, 2, 3].map(|day| format!("main-2025010{day}T000000Z-r1-3fa9c2d1.db"));
+    for name in &old_names {
+        fs::write(server.path("snapshots").join(name), vec![0; 1 << 20]).unwrap();
+    }
+
+    set_free_mib(0);
+    server.run_expecting_snapshot();
+    assert_eq!(server.snapshot_file_names(), [".main.untaken", &old_names[2]]);
+    assert!(fs::read_to_string(server.path("snapshots/.main.untaken")).unwrap().contains("a quarter"));
+
+    set_free_mib(8);
+    server.run_expecting_snapshot();
+    assert_eq!(server.snapshot_file_names(), [&old_names[2], "main-20260101T000000Z-r42-3fa9c2d1.db"]);
+}
+
+#[test]
+fn the_default_hour_depends_on_the_member() {
+    let schedules = ["a1", "b1", "c1"].map(|server| default_schedule("main", server));
+    assert!(schedules.iter().all(|schedule| crate::host::calendar_expression::check(schedule).is_ok()));
+    assert!(schedules.iter().any(|schedule| *schedule != schedules[0]));
 }

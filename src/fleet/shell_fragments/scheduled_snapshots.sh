@@ -80,7 +80,7 @@ remove_snapshots() {
 clear_folder() {
   if [ ! -d "$2" ]; then return 0; fi
   rm -f "$2/.$1.scheduled.partial"* "$2/.$1.server" "$2/.$1.newest" "$2/.$1.copying"* "$2/.$1.copied" "$2/.$1.uncopied" \
-    "$2/.$1.undeleted" "$2/.$1.goal" "$2/.$1.known" "$2/.$1.foreign" || return 1
+    "$2/.$1.untaken" "$2/.$1.undeleted" "$2/.$1.goal" "$2/.$1.known" "$2/.$1.foreign" || return 1
   if [ "$3" = delete_data ]; then
     snapshot_files "$1" "$2" | while IFS= read -r taken; do rm -f "$taken" || exit 1; done || return 1
   fi

@@ -3,6 +3,7 @@
 pub(crate) mod bucket;
 mod compression;
 mod copy_warnings;
+mod default_snapshots;
 mod disaster_trials;
 mod disk_space;
 mod everything_on;

@@ -325,7 +325,7 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
 
     // Taken back: no unit is left, and the snapshots stay; with the member they go, as its data does.
     let process = run_on(&lab, "a1", "systemctl show -p MainPID etcd-main")?;
-    terraform.write_file("main.tf", &with("null")?)?;
+    terraform.write_file("main.tf", &with("{ schedule = \"never\" }")?)?;
     terraform.apply()?;
     terraform.assert_empty_plan()?;
     let units = run_on(

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use crate::config::model::server::ServerModel;
 use crate::config::schema::durations::MEMBER_RENEW_BEFORE_RANGE;
-use crate::config::schema::member::{MetricsListenAddress, MetricsModel, ScheduledSnapshotsModel};
+use crate::config::schema::member::{MetricsListenAddress, MetricsModel, NEVER, ScheduledSnapshotsModel};
 use crate::core::membership::bootstrap::initial_etcd_ids::{
     ClusterId, MemberId, initial_cluster_id, initial_member_id,
 };
@@ -25,6 +25,25 @@ pub(crate) use crate::config::schema::member::{BinarySourceModel, MemberModel};
 pub(crate) const METRICS_URLS_OPTION: &str = "listen-metrics-urls";
 
 impl MemberModel {
+    /// The attribute `snapshots`, unless it turns them off.
+    pub(crate) fn configured_snapshots(&self) -> Option<&ScheduledSnapshotsModel> {
+        self.snapshots.as_ref().filter(|snapshots| snapshots.schedule != NEVER)
+    }
+
+    /// The snapshots that the server is to take. The default ones are in no state, and may fail without an error.
+    pub(crate) fn configured_or_default_snapshots(&self) -> Option<ScheduledSnapshotsModel> {
+        if self.snapshots.is_some() {
+            return self.configured_snapshots().cloned();
+        }
+        let schedule = scheduled_snapshots::default_schedule(&self.cluster.name, &self.server);
+        Some(ScheduledSnapshotsModel {
+            schedule,
+            keep: Some(scheduled_snapshots::DEFAULT_DAYS_KEPT),
+            directory: None,
+            s3: None,
+        })
+    }
+
     /// Returns the member's backend quota in bytes: the one in `config`, or else etcd's default.
     pub(crate) fn quota_bytes(&self) -> u64 {
         let option = self.config.as_ref().and_then(|options| options.get(QUOTA_OPTION));

@@ -15,7 +15,7 @@ impl MemberApplyContext<'_> {
             verify_peer_connections: self.plan.verify_peer_connections,
             minor_version: version.major_minor().1,
             allows_downgrade: member.allow_downgrade == Some(true),
-            has_scheduled_snapshots: member.snapshots.is_some(),
+            has_scheduled_snapshots: member.configured_snapshots().is_some(),
             has_revocation_list: member.cluster.tls_enabled(),
             snapshot_count: member
                 .config

@@ -1,6 +1,6 @@
 # Observes the member on this server. Changes nothing. Given: cluster, data, other_data (or empty), unit, ports, binary, sum_can_wait, other_place, obstacles, files, with_key,
 # other_paths (whose owners and modes count, besides those of the files),
-# head (how many bytes of its log say whose it is), read_log (also if it runs), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), wakes_drive, schedule (where it is to be
+# head (how many bytes of its log say whose it is), read_log (also if it runs), former (the service that ran the member before this provider, or empty), timer, snapshot_directory (or empty), wakes_drive, has_default_snapshots, schedule (where it is to be
 # seen whether something is in the way of it), reader, leader_timer (or empty), watch, hex_port (its peer port as /proc has it, or empty).
 # Forks are dear on a small server, so loops do without them where they can.
 etc=/etc/etcd/$cluster
@@ -153,6 +153,8 @@ if [ -n "$snapshot_directory" ] && is_silent "$snapshot_directory" "$wakes_drive
 fi
 if [ -n "$snapshot_directory" ] && [ -d "$snapshot_directory" ]; then
   tell snapshots there
+fi
+if [ -z "$has_default_snapshots" ] && [ -n "$snapshot_directory" ] && [ -d "$snapshot_directory" ]; then
   tell_copy_marks "$cluster" "$snapshot_directory"
   case $(service_value Result "${timer%.timer}.service" 2>/dev/null) in
     '' | success) ;;
@@ -161,19 +163,29 @@ if [ -n "$snapshot_directory" ] && [ -d "$snapshot_directory" ]; then
 fi
 if [ -n "$snapshot_directory" ]; then tell snapshots.unmounted "$(missing_mount "$snapshot_directory")"; fi
 if [ -n "$schedule" ]; then
-  if [ "$(unit_schedule "$timer")" != "$schedule" ]; then
+  if [ -z "$has_default_snapshots" ] && [ "$(unit_schedule "$timer")" != "$schedule" ]; then
     why=$(schedule_fault "$schedule")
     if [ -n "$why" ]; then tell snapshots.schedule "$why. Set another \`schedule\`, and apply"; fi
   fi
-  if [ ! -d "$snapshot_directory" ]; then
-    if [ -e "$snapshot_directory" ]; then tell snapshots.directory "$snapshot_directory is not a directory"; fi
-  fi
-  if [ -n "$snapshot_directory" ] && loose=$(others_write "$snapshot_directory") && [ -n "$loose" ]; then
+  if [ ! -d "$snapshot_directory" ] && [ -e "$snapshot_directory" ]; then
+    tell snapshots.directory "$snapshot_directory is not a directory"
+  elif [ -n "$snapshot_directory" ] && loose=$(others_write "$snapshot_directory") && [ -n "$loose" ]; then
     case "$loose $(stat -f -c %T "${loose%% *}" 2>/dev/null)" in
       *nobody:* | *' 65534:'* | *' nfs') why=". If its drive maps root to nobody, export it with \`no_root_squash\`. Then let only root own and write to the directory" ;;
       *) why=" (\`chown root\`, \`chmod go-w\`)" ;;
     esac
     tell snapshots.directory "a user other than root can write to $snapshot_directory ($loose), or owns it$why"
+  elif [ -n "$snapshot_directory" ] && [ -n "$has_default_snapshots" ]; then
+    near_snapshots=$snapshot_directory near_data=$data
+    while [ ! -e "$near_snapshots" ] && [ ! -L "$near_snapshots" ] && [ -n "$near_snapshots" ]; do near_snapshots=${near_snapshots%/*}; done
+    while [ ! -e "$near_data/" ]; do near_data=${near_data%/*}; done
+    if [ ! -d "$near_snapshots/" ] || [ ! -w "$near_snapshots/" ]; then
+      tell snapshots.directory "root can't make or write $snapshot_directory"
+    elif [ "$(stat -c %d "$near_snapshots/")" != "$(stat -c %d "$near_data/")" ]; then
+      tell snapshots.directory "$snapshot_directory is on another file system than the data, which alone may be encrypted"
+    elif [ -f "$snapshot_directory/.$cluster.untaken" ]; then
+      tell snapshots.failed "at the last try, $(head -c 500 "$snapshot_directory/.$cluster.untaken")"
+    fi
   fi
   if [ -f "$binary" ]; then
     for tool in etcdctl "$reader"; do

@@ -254,7 +254,7 @@ impl<'a> ObservedCluster<'a> {
                 .server_status
                 .scheduled_snapshots
                 .as_ref()
-                .and_then(|snapshots| snapshots.error.clone()),
+                .and_then(|snapshots| snapshots.error.clone().filter(|_| !snapshots.is_default)),
         }
     }
 

@@ -210,11 +210,11 @@ impl<'a> DecodedApplyRequest<'a> {
 
     /// Whether the snapshot directory is new to the member, or has to be made again.
     fn writes_to_snapshot_directory(&self) -> bool {
-        let Some(snapshots) = &self.member().snapshots else { return false };
+        let Some(snapshots) = self.member().configured_snapshots() else { return false };
         let layout = &self.decoded_member.layout;
         let prior = &self.request.prior_state;
         let directory = |state: &Value| state.get(MEMBER.snapshots().directory()).clone();
-        prior.get(MEMBER.snapshots()).is_null()
+        !snapshots::are_configured(prior)
             || directory(prior) != directory(&self.request.planned_state)
             || drift::has_entry_for(prior, &snapshots.directory(layout))
             || drift::has_entry_for(prior, scheduled_snapshots::script_file(layout).as_str())

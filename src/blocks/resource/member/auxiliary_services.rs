@@ -1,7 +1,7 @@
 //! Warns if a server can't run a service next to its member. The member works without these services, so no apply fails
 //! for them.
 
-use super::snapshots::warnings::copy_warnings;
+use super::snapshots::warnings::{copy_warnings, no_default_snapshots};
 use super::warnings;
 use super::{DecodedMember, REFRESH_TIMEOUT, download_checks};
 use crate::backend::etcd::member::observation::ObservedMemberServer;
@@ -51,7 +51,7 @@ pub(super) fn snapshot_drive_warning(
     blocked_write: bool,
 ) -> Option<Diagnostic> {
     let server = decoded.member.server.as_str();
-    let directory = &decoded.member.snapshots.as_ref()?.directory(&decoded.layout);
+    let directory = &decoded.member.configured_snapshots()?.directory(&decoded.layout);
     Some(match fault {
         SnapshotDriveFault::Unmounted(mount_point) => warnings::snapshot_disk_not_mounted(server, mount_point),
         SnapshotDriveFault::Silent => {
@@ -61,13 +61,20 @@ pub(super) fn snapshot_drive_warning(
 }
 
 /// The warnings that scheduled snapshots have stopped.
-pub(super) fn scheduled_snapshot_warnings(decoded: &DecodedMember, observed: &ObservedMemberServer) -> Diagnostics {
-    let observed = &observed.scheduled_snapshots;
+pub(super) fn scheduled_snapshot_warnings(
+    connections: &Connections,
+    decoded: &DecodedMember,
+    observed: &ObservedMemberServer,
+) -> Diagnostics {
+    let (member, observed) = (&decoded.member, &observed.scheduled_snapshots);
+    if member.snapshots.is_none() {
+        let once = &connections.cluster_session(member.cluster.token()).once_per_run;
+        let reason =
+            observed.why_default_takes_none().filter(|_| once.mark_reported_if_first_in_run("default snapshots"));
+        return reason.map(|reason| no_default_snapshots(&member.server, &reason)).into_iter().collect();
+    }
     if let Some(fault) = &observed.drive_fault {
         return snapshot_drive_warning(decoded, fault, false).into_iter().collect();
-    }
-    if decoded.member.snapshots.is_none() {
-        return Diagnostics::new();
     }
     let server = decoded.member.server.as_str();
     let cluster = decoded.member.cluster.name.as_str();

@@ -122,6 +122,7 @@ impl MemberResource {
 
         let mut diagnostics = self.record_observation(&mut state, &decoded, &host, &observed, first_query).await;
         diagnostics.append(server_warnings(&state, &decoded, &observed));
+        diagnostics.append(auxiliary_services::scheduled_snapshot_warnings(&self.connections, &decoded, &observed));
         let cluster = &decoded.member.cluster;
         if cluster.tls_enabled() {
             let warning =
@@ -226,7 +227,6 @@ fn server_warnings(state: &Value, decoded: &DecodedMember, observed: &ObservedMe
         &observed.reconnect_service_state,
         observed.binary.lacks_etcdctl,
     ));
-    warnings.append(auxiliary_services::scheduled_snapshot_warnings(decoded, observed));
     let data_is_already_in_dir = !drift::is_adoption_pending(state);
     if data_is_already_in_dir {
         warnings.extend(adoption::other_etcd_installation_warnings(

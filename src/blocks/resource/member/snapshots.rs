@@ -5,7 +5,7 @@ pub(crate) mod warnings;
 use crate::blocks::snapshot::encryption_check::{check_bucket_encryption, is_recovering};
 use crate::config::field::Field;
 use crate::config::model::service_attribute::ServiceState;
-use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, SCHEDULED};
+use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, NEVER, SCHEDULED};
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::{Layout, data_dir_apart_from_other_installs, data_dir_in_package_dir};
 use crate::etcd::scheduled_snapshots;
@@ -70,11 +70,19 @@ pub(crate) fn changes_bucket(prior: &Value, planned: &Value) -> bool {
     settings(prior) != settings(planned)
 }
 
+/// Whether a member has `snapshots` that don't turn them off.
+pub(crate) fn are_configured(block: &Value) -> bool {
+    !block.get(MEMBER.snapshots()).is_null() && block.known(MEMBER.snapshots().schedule()) != Some(NEVER)
+}
+
 /// Whether the plan gives a running member `snapshots`, or a place for them that has none yet.
 pub(crate) fn needs_first_snapshot(prior: &Value, planned: &Value) -> bool {
     let s3 = MEMBER.snapshots().s3();
-    let is_new = |field: Field<String>| !planned.get(field).is_null() && prior.get(field) != planned.get(field);
+    let is_new = |field: Field<String>| {
+        !planned.get(field).is_null() && (prior.get(field) != planned.get(field) || !are_configured(prior))
+    };
     ServiceState::Running.is_service_attribute_of(prior)
+        && are_configured(planned)
         && [MEMBER.snapshots().directory(), s3.endpoint(), s3.bucket(), s3.folder()].into_iter().any(is_new)
 }
 

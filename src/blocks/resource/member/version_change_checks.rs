@@ -57,7 +57,7 @@ impl MemberResource {
         }
         if !is_downgrade && !diagnostics.has_errors() && is_first("no way back") {
             let cluster = &cluster.name;
-            let takes_snapshot = [prior, planned].iter().all(|block| !block.get(MEMBER.snapshots()).is_null());
+            let takes_snapshot = [prior, planned].into_iter().all(super::snapshots::are_configured);
             diagnostics.push(warnings::upgrade_irreversible(cluster, to, takes_snapshot));
         }
         diagnostics

@@ -25,7 +25,7 @@ async fn run_test(
     new_secret_key: Option<&Secret>,
 ) -> Result<TestResult, RunError> {
     let DecodedMember { member, layout, .. } = decoded;
-    let Some(s3) = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref()) else {
+    let Some(s3) = member.configured_snapshots().and_then(|snapshots| snapshots.s3.as_ref()) else {
         return Ok(TestResult::Passed(None));
     };
     let output = s3.write_test_object(host, &member.cluster, layout, &member.server, new_secret_key).await?;
@@ -59,7 +59,7 @@ impl MemberApplyContext<'_> {
         observed: &ObservedMemberServer,
     ) -> Result<Option<String>, MemberApplyError> {
         let DecodedMember { member, layout, .. } = self.decoded;
-        let s3 = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref());
+        let s3 = member.configured_snapshots().and_then(|snapshots| snapshots.s3.as_ref());
         match run_test(host, self.decoded, s3.and_then(|s3| s3.secret_key_to_write(layout, observed))).await? {
             TestResult::Passed(earlier_snapshot) => Ok(earlier_snapshot),
             TestResult::Failed(why) => Err(MemberApplyError::SnapshotScheduleBlocked {

@@ -165,7 +165,8 @@ impl MemberApplyContext<'_> {
         stage: InstallStage,
     ) -> Result<Script, MemberApplyError> {
         let Some(plan) = plan else { return Ok(script) };
-        let mut parts = plan.parts_needing_steps.iter().filter(|part| part.install_stage() == stage);
+        let mut parts =
+            plan.parts_needing_steps.iter().filter(|part| part.install_stage(&self.decoded.member) == stage);
         parts.try_fold(script, |script, part| {
             tracing::debug!(attributes = ?part.terraform_attributes_used(), "a part of the member differs");
             part.add_install_steps(script, self.part_context(observed, &plan.certificates, &plan.revoked))

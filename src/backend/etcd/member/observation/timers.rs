@@ -35,6 +35,18 @@ pub(crate) struct ObservedSnapshotSchedule {
 }
 
 impl ObservedSnapshotSchedule {
+    pub(crate) fn why_default_takes_none(&self) -> Option<String> {
+        match &self.drive_fault {
+            Some(SnapshotDriveFault::Unmounted(point)) => Some(format!("nothing is mounted at {point}")),
+            Some(SnapshotDriveFault::Silent) => Some("the directory for them does not respond".to_owned()),
+            None => {
+                let blocker =
+                    self.blocking_problem.as_ref().map(|(_, why)| server_text_sanitizing::to_single_line(why));
+                blocker.or_else(|| self.last_failure.clone())
+            }
+        }
+    }
+
     /// Parses the output of the observing script.
     pub(crate) fn from_output(output: &ScriptOutput) -> Self {
         let error = |key, setting| Some((setting, output.value(key)?.to_owned()));

@@ -54,7 +54,7 @@ impl MemberPart for ExtraClientCasPart {
     }
 
     /// The file goes only once the member has started without it.
-    fn install_stage(&self) -> InstallStage {
+    fn install_stage(&self, _: &MemberModel) -> InstallStage {
         InstallStage::AfterStart
     }
 

@@ -65,7 +65,7 @@ fn desired_metrics_file(context: PartContext<'_>) -> Option<DesiredFile> {
     let expiries = CERTIFICATE_FILE_STEMS
         .into_iter()
         .filter_map(|(kind, file)| Some((kind, parse(certificates.get(file)?).ok()?.not_after)));
-    let snapshot_locations: &[&str] = match &member.snapshots {
+    let snapshot_locations: &[&str] = match member.configured_snapshots() {
         None => &[],
         Some(snapshots) if snapshots.s3.is_some() => &["server", "bucket"],
         Some(_) => &["server"],

@@ -83,7 +83,7 @@ pub(super) trait MemberPart: Sync {
         None
     }
 
-    fn install_stage(&self) -> InstallStage {
+    fn install_stage(&self, _: &MemberModel) -> InstallStage {
         InstallStage::BeforeStartPermit
     }
 

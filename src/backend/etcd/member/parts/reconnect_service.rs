@@ -34,7 +34,7 @@ impl MemberPart for ReconnectServicePart {
         Ok(PartDifferences::from_drift(drift))
     }
 
-    fn install_stage(&self) -> InstallStage {
+    fn install_stage(&self, _: &MemberModel) -> InstallStage {
         InstallStage::AfterStart
     }
 

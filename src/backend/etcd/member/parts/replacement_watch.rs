@@ -51,7 +51,7 @@ impl MemberPart for ReplacementWatchPart {
     }
 
     /// systemd reads what a new member's unit wants when it first starts the member, so no reload is needed for it.
-    fn install_stage(&self) -> InstallStage {
+    fn install_stage(&self, _: &MemberModel) -> InstallStage {
         InstallStage::BeforeStart
     }
 

@@ -1,8 +1,8 @@
-//! Installs the timer and the scripts for the attribute `snapshots`.
+//! Installs the timer and the scripts for the attribute `snapshots`, or for its default.
 
 mod bucket;
 
-use super::{MemberPart, PartContext, PartDifferences, RemovalCommand};
+use super::{InstallStage, MemberPart, PartContext, PartDifferences, RemovalCommand};
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::desired_file::{self, DesiredFile};
 use crate::backend::etcd::member::drift_entry::{Drift, DriftKind};
@@ -43,14 +43,16 @@ impl MemberPart for SnapshotsPart {
         layout: &Layout,
         checks_blockers: bool,
     ) -> Script {
-        let model = member.snapshots.as_ref();
-        let schedule = model.filter(|_| checks_blockers).map(|model| model.schedule.as_str());
+        let (model, is_default) = (member.configured_or_default_snapshots(), member.snapshots.is_none());
+        let model = model.as_ref();
+        let schedule = model.filter(|_| checks_blockers || is_default).map(|model| model.schedule.as_str());
         let directory = model.map(|model| model.directory(layout)).unwrap_or_default();
         let version = Version::parse(&member.version).ok();
         script
             .set("timer", scheduled_snapshots::timer_name(layout.cluster()))
             .set("schedule", schedule.unwrap_or_default())
             .set("snapshot_directory", directory)
+            .set_flag("has_default_snapshots", is_default)
             .set("reader", version.as_ref().map_or("etcdctl", restore::restore_tool_name))
     }
 
@@ -63,6 +65,11 @@ impl MemberPart for SnapshotsPart {
             &decoded.layout,
             observed,
         )))
+    }
+
+    /// A configured directory may refuse the server, which has to stop a new member. The default delays no start.
+    fn install_stage(&self, member: &MemberModel) -> InstallStage {
+        if member.snapshots.is_none() { InstallStage::AfterStart } else { InstallStage::BeforeStartPermit }
     }
 
     fn add_install_steps(
@@ -99,10 +106,12 @@ fn desired_snapshot_setup(
     observed: &ObservedMemberServer,
 ) -> Result<Option<DesiredSnapshotSetup>, MemberApplyError> {
     let DecodedMember { member, topology, layout, version } = decoded;
-    let Some(model) = &member.snapshots else {
+    let Some(model) = &member.configured_or_default_snapshots() else {
         return Ok(None);
     };
-    if let Some((setting, why)) = &observed.scheduled_snapshots.blocking_problem {
+    let (is_default, on_server) = (member.snapshots.is_none(), &observed.scheduled_snapshots);
+    // The default has its timer in any case. Its script then takes nothing, and a refresh warns.
+    if let Some((setting, why)) = on_server.blocking_problem.as_ref().filter(|_| !is_default) {
         return Err(MemberApplyError::SnapshotScheduleBlocked {
             server: member.server.clone(),
             setting: *setting,
@@ -114,7 +123,13 @@ fn desired_snapshot_setup(
         std::net::IpAddr::V4(address) => address.to_string(),
         std::net::IpAddr::V6(address) => format!("[{address}]"),
     };
+    let directory = match scheduled_snapshots::validate_directory(layout, &model.directory(layout)) {
+        // The user has put the data there.
+        Err(_) if is_default => return Ok(None),
+        directory => directory?,
+    };
     let settings = ScheduledSnapshotSettings {
+        is_default,
         calendar_expression: model.schedule.clone(),
         keep: model.keep.unwrap_or(DEFAULT_SNAPSHOTS_KEPT),
         series: member.cluster.series(),
@@ -124,13 +139,13 @@ fn desired_snapshot_setup(
         quota_bytes: effective_quota_bytes(
             member.config.as_ref().and_then(|options| Some(options.get(QUOTA_OPTION)?.as_str())),
         ),
-        directory: scheduled_snapshots::validate_directory(layout, &model.directory(layout))?,
+        directory,
         etcd_binary: binary::executable_path(member, version, observed)?,
         version: version.clone(),
         local_client_url: format!("{}://{loopback}:{}", topology.scheme(), server.client_port),
         uses_tls: member.cluster.tls_enabled(),
         bucket: model.s3.as_ref().map(|s3| s3.settings_for_server(&member.server)),
-        publishes_metrics: member.metrics.is_some(),
+        publishes_metrics: member.metrics.is_some() && !is_default,
     };
     let cluster = layout.cluster();
     let [script, service, timer, secret, ca, copy_script, copy_service] = all_snapshot_setup_files(layout);
@@ -156,7 +171,8 @@ fn desired_snapshot_setup(
         kept_secret_path: s3
             .filter(|s3| s3.access_key.is_some() && new_secret.is_none())
             .map(|_| secret_key_file(layout)),
-        directory: observed.scheduled_snapshots.drive_fault.is_none().then(|| settings.directory.to_string()),
+        directory: (on_server.drive_fault.is_none() && on_server.blocking_problem.is_none())
+            .then(|| settings.directory.to_string()),
     }))
 }
 

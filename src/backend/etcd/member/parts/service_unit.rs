@@ -82,7 +82,7 @@ impl MemberPart for ServiceUnitPart {
         (render_unit(before) != render_unit(after)).then_some(RestartReason::ServiceUnitChanged)
     }
 
-    fn install_stage(&self) -> InstallStage {
+    fn install_stage(&self, _: &MemberModel) -> InstallStage {
         InstallStage::BeforeStart
     }
 

@@ -21,7 +21,7 @@ pub(in crate::blocks::resource::member) fn copy_warnings(
     marks: &CopyMarks,
 ) -> Vec<Diagnostic> {
     let member = &decoded.member;
-    let Some(s3) = member.snapshots.as_ref().and_then(|snapshots| snapshots.s3.as_ref()) else {
+    let Some(s3) = member.configured_snapshots().and_then(|snapshots| snapshots.s3.as_ref()) else {
         return Vec::new();
     };
     let (server, cluster) = (member.server.as_str(), member.cluster.name.as_str());
@@ -89,4 +89,13 @@ pub(crate) fn old_copies_not_deleted(
     );
     let summary = format!("Server {server} can't delete its old copies from the bucket");
     Diagnostic::warning("old-copies-not-deleted", summary, detail).at(MEMBER.snapshots().s3())
+}
+
+pub(crate) fn no_default_snapshots(server: &str, reason: &str) -> Diagnostic {
+    let detail = format!(
+        "A member without `snapshots` takes one each day, but server {server} does not: {reason}. Other servers may be affected too.\n\nCorrect \
+         that, or set `snapshots` of the etcd_member, with a `schedule` and a `directory` of your choice. To do without snapshots, set \
+         `snapshots = {{ schedule = \"never\" }}`."
+    );
+    Diagnostic::warning("no-default-snapshots", format!("Server {server} takes no daily snapshots"), detail)
 }

@@ -112,6 +112,7 @@ impl Server<'_> {
 
         let layout = Layout::new(&ClusterName::parse("main").unwrap(), None).unwrap();
         let settings = ScheduledSnapshotSettings {
+            is_default: false,
             calendar_expression: "hourly".into(),
             keep: 1,
             series: self.series,

@@ -121,6 +121,7 @@ fn bucket_test_and_upload_scripts(access_key: Option<&str>) -> [(String, &'stati
         has_custom_ca: false,
     };
     let what = ScheduledSnapshotSettings {
+        is_default: false,
         calendar_expression: "hourly".into(),
         keep: 1,
         series: Series::parse("3fa9c2d1"),
