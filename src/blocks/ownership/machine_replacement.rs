@@ -39,18 +39,11 @@ pub async fn check_replacements_keep_quorum(
     }
 
     let protection = planned.get(CLUSTER.deletion_protection());
-    // The machines of a lost cluster may be gone, and its restore must get through.
-    let may_be_gone = |name: &String| {
-        protection.is_null()
-            && unavailable_servers.as_ref().is_some_and(|unavailable| {
-                unavailable.unreachable.contains(name) && unavailable.may_have_lost_member(name)
-            })
-    };
     let has_unknown_id = |name: &String| after.entry(name).get(SERVER.instance_id()).is_unknown();
     let is_still_to_replace = |name: &String| {
         let has_new_machine = !has_unknown_id(name)
-            && unavailable_servers.as_ref().is_none_or(|unavailable| unavailable.may_have_lost_member(name));
-        machines[name] == MachinePlan::Replaced && !has_new_machine && !may_be_gone(name)
+            && unavailable_servers.as_ref().is_none_or(|unavailable| unavailable.was_reached_without_member(name));
+        machines[name] == MachinePlan::Replaced && !has_new_machine
     };
     let is_protected = matches!(protection, Value::Null | Value::Bool(true));
     let can_prevent_loss = is_protected && !recovers && machines.keys().any(is_still_to_replace);
@@ -184,10 +177,21 @@ mod tests {
             assert_eq!(code("new".into(), false, Some(&[])).await, refused, "the old machines still work");
             assert_eq!(code(Value::Unknown, true, Some(&[])).await, warned, "a recovery");
             assert_eq!(code("new".into(), false, None).await, warned, "the plan within an apply");
-            assert_eq!(code("new".into(), false, Some(&["a1", "b1", "c1"])).await, warned, "already replaced");
+            for id in [Value::Unknown, "new".into()] {
+                assert_eq!(
+                    code(id.clone(), false, Some(&["a1", "b1", "c1"])).await,
+                    refused,
+                    "no login proves nothing"
+                );
+                assert_eq!(code(id, true, Some(&["a1", "b1", "c1"])).await, warned, "a rollback of a lost cluster");
+            }
             assert_eq!(code("old".into(), false, Some(&[])).await, None);
         }
-        assert_eq!(code(Value::Unknown, Value::Null, false, Some(&["a1", "b1", "c1"])).await, warned, "a lost cluster");
+        assert_eq!(
+            code(Value::Unknown, false.into(), false, Some(&["a1", "b1", "c1"])).await,
+            warned,
+            "a lost cluster"
+        );
         assert_eq!(code(Value::Unknown, Value::Null, false, Some(&["a1", "b1"])).await, refused, "its last copy");
         assert_eq!(code(Value::Unknown, false.into(), false, Some(&[])).await, warned);
     }
@@ -225,7 +229,7 @@ mod tests {
             let without_ssh = absent(&[], &["c1"], &["a1"]);
             assert_eq!(replace_a1(id.clone(), &["a1", "c1"], without_ssh, false).await.code, refused);
             let dead = absent(&["b1"], &["a1", "c1"], &["b1"]);
-            assert_eq!(replace_a1(id, &["a1", "c1"], dead, false).await.code, warned);
+            assert_eq!(replace_a1(id, &["a1", "c1"], dead, false).await.code, refused);
         }
     }
 

@@ -261,9 +261,29 @@ fn no_running_member_loses_its_machine_beside_a_dead_server() -> Result<()> {
         Ok(lab.exec("a1", "etcdctl-main endpoint status")?.stdout.contains("no leader"))
     })?;
     replace("a1")?.expect_refusal("machines-protected", &["Recover from quorum loss"])?;
-    replace("c1")?.expect_warning("machines-may-be-replaced", &[])?;
+    replace("c1")?.expect_refusal("machines-protected", &["deletion_protection = false"])?;
 
     let recovery = with_instance_ids_of(&["a1", "b1"], Configuration::new(&lab, &["a1", "b1"], ETCD_VERSION)?);
     terraform.write_file("main.tf", &recovery.with_cluster("recovery", recovery_hcl("b1", &["c1"])).render())?;
     replace("a1")?.expect_success().map(drop)
+}
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_new_ssh_key_that_replaces_all_instances_is_refused() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("instance-key")).only_hosts(&THREE_HOSTS).start()?;
+    let key_file = etcd_lab::private_key_file().display().to_string();
+    let key =
+        format!("resource \"terraform_data\" \"key\" {{\ninput = {key_file:?}\ntriggers_replace = local.image\n}}\n");
+    let configuration = with_instance_ids(&lab, Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?)
+        .with_ssh("private_key_file", "terraform_data.key.output");
+    let terraform = Terraform::new(&lab, "1.15")?;
+    write_instances(&lab, &terraform, "one", "")?;
+    terraform.converge(&(configuration.render() + &key))?;
+    terraform.run_with_codes("plan", &["-replace=terraform_data.key"])?.expect_success()?;
+
+    write_instances(&lab, &terraform, "two", "")?;
+    terraform.run_with_codes("plan", &[])?.expect_refusal("machines-protected", &["deletion_protection = false"])?;
+    terraform.write_file("main.tf", &(configuration.with_cluster("deletion_protection", "false").render() + &key))?;
+    terraform.run_with_codes("plan", &[])?.expect_warning("machines-may-be-replaced", &[]).map(drop)
 }

@@ -36,8 +36,13 @@ impl UnavailableServers {
     }
 
     /// Whether the server's member may be gone already, so that a new machine takes nothing away.
-    pub fn may_have_lost_member(&self, server: &str) -> bool {
+    fn may_have_lost_member(&self, server: &str) -> bool {
         self.contains(server) && !self.with_member_running.contains(server)
+    }
+
+    /// Whether the server may have its new machine already. One that the plan can't log in to still has its old one.
+    pub fn was_reached_without_member(&self, server: &str) -> bool {
+        self.may_have_lost_member(server) && !self.unreachable.contains(server)
     }
 
     fn needs_repair(&self, server: &str) -> bool {
