@@ -70,6 +70,9 @@ pub struct DesiredMember {
 
 pub(crate) fn next_step(observed: &ObservedMember, memory: &MemberRunMemory, desired: &DesiredMember) -> Step {
     let step = next_step_ignoring_nested_mount(observed, memory, desired);
+    if let Some(token) = memory.other_token_of_voters.as_ref().filter(|_| step.relies_on_member_list()) {
+        return Step::Refuse(MemberRefusal::VotersOfOtherCluster(token.clone()));
+    }
     // A first start renames what is left in the data directory.
     let leads_to_rename = matches!(
         step,

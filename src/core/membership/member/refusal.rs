@@ -43,6 +43,9 @@ pub enum MemberRefusal {
     /// The server belongs to a cluster of this name with another token.
     #[strum(serialize = "member-other-cluster")]
     BelongsToOtherCluster(String),
+    /// The members that respond belong to a cluster of this name with another token.
+    #[strum(serialize = "member-voters-of-other-cluster")]
+    VotersOfOtherCluster(String),
     /// One of the member's ports is in use by the named process.
     #[strum(serialize = "member-port-taken")]
     PortInUse(u16, String),
@@ -239,6 +242,12 @@ impl fmt::Display for MemberRefusal {
                 "the server belongs to a different cluster of the same name, with the token {token:?}. If a recovery or a rollback was interrupted, put \
                  its `recovery` back. {RESTORED_MACHINES_ADVICE}. If that cluster's member is still in use, give \
                  this server the addresses of a different machine. Otherwise move that member's data aside, and apply again"
+            ),
+            MemberRefusal::VotersOfOtherCluster(token) => write!(
+                f,
+                "the members that respond belong to a different cluster of the same name, with the token {token:?}, as after a recovery or a rollback. \
+                 This step moved no data on this server. Use the newest state and configuration. To return to the old cluster instead, see \"Undo a \
+                 recovery\" in the guide \"Recover from quorum loss\""
             ),
             MemberRefusal::PortInUse(port, process) => f.write_str(&crate::membership::bootstrap::port_in_use_message(*port, process)),
             MemberRefusal::NoClusterToJoin => write!(f,

@@ -9,6 +9,9 @@ use crate::membership::peers::cuts::CutPair;
 pub struct MemberRunMemory {
     /// The cluster as its other members report it; `None` until it was observed, and again after every change.
     pub observed_cluster: Option<ObservedCluster>,
+    /// The token that the servers of all responding voters have in place of the desired one.
+    pub other_token_of_voters: Option<String>,
+    pub has_read_tokens_of_voters: bool,
     /// A cut pair that only this member connects. It is observed together with the cluster.
     pub bridged_pair: Option<CutPair>,
     pub reported_role: Option<ReportedRole>,

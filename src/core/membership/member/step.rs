@@ -106,3 +106,19 @@ pub enum Operation {
     /// Write the cluster's token, and give the data to the member's user. The server has no data, or the member's own.
     WriteClusterToken,
 }
+
+impl Step {
+    /// Whether the step takes the surveyed member list for that of the member's own cluster. A recovered cluster has
+    /// the same name and CAs, so only its servers' tokens tell it apart.
+    pub(crate) fn relies_on_member_list(&self) -> bool {
+        matches!(
+            self,
+            Self::MoveRemovedMemberDataAside
+                | Self::RemoveMemberThatLostData
+                | Self::PromoteOtherLearner
+                | Self::RemoveAbandonedVoterOrLearner
+                | Self::PerformOperation(Operation::AddLearner)
+                | Self::InstallAndStart(StartMode::Join)
+        )
+    }
+}

@@ -82,7 +82,11 @@ impl<B: Backend> EtcdOrK3sMemberLogic<B> for EtcdMemberLogic {
             return Ok(Step::LetOthersRestartFirst);
         }
         run.record_peers_refusing_joining_server(&step).await;
+        if step.relies_on_member_list() {
+            run.read_tokens_of_voters().await?;
+        }
         if !run.run_memory.servers_refusing_connections.is_empty()
+            || (step.relies_on_member_list() && run.run_memory.other_token_of_voters.is_some())
             || (step == Step::ObserveCluster && run.try_survey_without_cluster_lock(&observed).await?)
         {
             return Ok(next_step(&observed, &run.run_memory, &run.desired.member));
@@ -191,6 +195,21 @@ impl<B: Backend> MemberReconciler<'_, B> {
                 Some(self.backend.log_is_unreadable_by_desired_version(&self.server_observation).await?);
         }
         Ok(observed)
+    }
+
+    async fn read_tokens_of_voters(&mut self) -> Result<(), ReconcileMemberError<B::Error>> {
+        let Some(survey) = self.member_survey.as_ref().filter(|_| !self.run_memory.has_read_tokens_of_voters) else {
+            return Ok(());
+        };
+        let mut servers = self.backend.member_list(survey).healthy_servers();
+        servers.remove(&self.desired.server);
+        let tokens = self.backend.read_cluster_tokens(&servers).await?;
+        let is_other =
+            |token: &Option<String>| token.as_ref().is_some_and(|token| *token != self.desired.member.cluster_token);
+        self.run_memory.other_token_of_voters =
+            tokens.first().filter(|_| tokens.iter().all(is_other)).cloned().flatten();
+        self.run_memory.has_read_tokens_of_voters = true;
+        Ok(())
     }
 
     /// Tests the peer ports if `step` adds a learner or waits for a join, and records the servers that refuse the

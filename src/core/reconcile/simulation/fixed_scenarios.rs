@@ -364,3 +364,16 @@ fn a_pause_in_every_long_step_repeats_none() {
         }
     }
 }
+
+#[test]
+fn an_earlier_state_joins_no_old_member_to_the_recovered_cluster() {
+    for seed in 0..5 {
+        let bootstrap = ScenarioStep::with_parallelism(5);
+        let recovery =
+            ScenarioStep { special_event: Some(SpecialEvent::RecoveryAfterLosingServers(0b110)), ..bootstrap.clone() };
+        let scenario = etcd_scenario(seed, 3, vec![bootstrap, recovery]);
+        let mut runner = ScenarioRunner::new(&scenario);
+        assert_eq!(runner.run_scenario(&scenario), Ok(ApplyOutcome::Converged));
+        assert_eq!(runner.simulation.lock().event_counts["state from before a recovery applied"], 1);
+    }
+}

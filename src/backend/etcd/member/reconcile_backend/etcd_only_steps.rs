@@ -1,5 +1,7 @@
 //! The steps that k3s does not have. [`crate::core::reconcile::member::etcd`] decides which steps run, and when.
 
+use std::collections::BTreeSet;
+
 use super::{MemberBackend, ObservationWithInstallPlan};
 use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::service::stop::stop;
@@ -9,7 +11,9 @@ use crate::core::membership::member::{ClusterVersions, DataOwnershipEvidence, Me
 use crate::core::reconcile::member::{self, Backend};
 use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::free_disk_space::room_for_new_member;
-use crate::fleet::members::survey::Survey;
+use crate::fleet::members::observe_service::observe_member_service;
+use crate::fleet::members::survey::{CONNECT_TIMEOUT, Survey};
+use crate::fleet::servers::parallel::run_on_each_server;
 
 impl member::etcd::Backend for MemberBackend<'_, '_> {
     async fn fetch_binary_if_missing(
@@ -66,6 +70,18 @@ impl member::etcd::Backend for MemberBackend<'_, '_> {
         let is_bootstrap = observation.observed.service.state != MemberServiceState::Running;
         *self.earlier_cluster_snapshot_url.lock() = earlier_snapshot.filter(|_| is_bootstrap);
         Ok(())
+    }
+
+    async fn read_cluster_tokens(&self, names: &BTreeSet<String>) -> Result<Vec<Option<String>>, MemberApplyError> {
+        let DecodedMember { member, layout, .. } = self.context.decoded;
+        let mut servers = member.cluster.servers.clone();
+        servers.retain(|name, _| names.contains(name));
+        let unit = &layout.unit_name();
+        let read = |_, host| async move { observe_member_service(&host, &member.cluster, unit).await };
+        let results = Box::pin(run_on_each_server(self.context.connections, &servers, CONNECT_TIMEOUT, read)).await;
+        let (read, failed): (Vec<_>, Vec<_>) = results.into_values().partition(Result::is_ok);
+        let results = if read.is_empty() { failed } else { read };
+        results.into_iter().map(|observed| Ok(observed?.member_observation.cluster_token)).collect()
     }
 
     async fn read_revocations_of_peers(

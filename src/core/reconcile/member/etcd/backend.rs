@@ -1,5 +1,7 @@
 //! What the loop needs of a server with standalone etcd, beyond what k3s has too.
 
+use std::collections::BTreeSet;
+
 use crate::membership::member::{ClusterVersions, DataOwnershipEvidence};
 use crate::reconcile::member;
 
@@ -38,6 +40,11 @@ pub trait Backend: member::Backend {
         &self,
         observation: &Self::ServerObservation,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
+    /// Reads the token of each of these servers that responds. Fails if none does.
+    fn read_cluster_tokens(
+        &self,
+        servers: &BTreeSet<String>,
+    ) -> impl Future<Output = Result<Vec<Option<String>>, Self::Error>> + Send;
     /// Adds the certificates that the other servers refuse to the member's desired files, and compares those again.
     fn read_revocations_of_peers(
         &self,

@@ -47,6 +47,12 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
         self.run_script(|_| Ok(())).await
     }
 
+    async fn read_cluster_tokens(&self, servers: &BTreeSet<String>) -> Result<Vec<Option<String>>, CallError> {
+        let simulation = self.simulation.lock();
+        let token = |server: ServerId| simulation.machines[server].token.map(|token| token.to_string());
+        Ok(parse_server_names(servers).into_iter().map(token).collect())
+    }
+
     async fn read_revocations_of_peers(&self, observation: &Machine) -> Result<Machine, CallError> {
         self.simulation.simulate_latency().await;
         Ok(observation.clone())

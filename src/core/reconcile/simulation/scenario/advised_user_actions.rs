@@ -156,6 +156,7 @@ fn member_refusal_actions_by_excerpt(refusal: &MemberRefusal) -> ActionsByMessag
         | RunsOnOtherMachine
         | TokenAndIdsUnreadable
         | DataInOtherDirectory(_)
+        | VotersOfOtherCluster(_)
         | BelongsToOtherCluster(_) => vec![],
         PortInUse(..)
         | BridgesCut(_)

@@ -54,6 +54,33 @@ impl ScenarioRunner {
         Ok(())
     }
 
+    /// The lost servers return after a recovery, and their members stop themselves. An apply with the earlier state has
+    /// to leave both their data and the recovered cluster alone.
+    pub(super) async fn check_pre_recovery_apply_is_harmless(
+        &mut self,
+        old_state: TerraformState,
+        old_config: Config,
+        lost_servers: &ServerSet,
+    ) -> Result<(), InvariantViolation> {
+        for server in lost_servers {
+            self.simulation().machines[*server].is_service_enabled = false;
+            self.inject_fault(Fault::PowerOn(*server));
+        }
+        let clusters_of_data = |simulation: &Simulation| {
+            Vec::from_iter(simulation.machines.iter().map(|machine| machine.data.map(|data| data.cluster_index)))
+        };
+        let before = clusters_of_data(&self.simulation());
+        let new_state = std::mem::replace(&mut self.state, old_state);
+        let new_config = std::mem::replace(&mut self.config, old_config);
+        self.run_scenario_step(&ScenarioStep::with_parallelism(DEFAULT_PARALLELISM)).await?;
+        self.simulation().count_event("state from before a recovery applied");
+        (self.state, self.config) = (new_state, new_config);
+        match clusters_of_data(&self.simulation()) == before {
+            true => Ok(()),
+            false => Err("an apply with the state from before a recovery has moved data".to_owned()),
+        }
+    }
+
     pub(super) async fn run_outdated_state_event(
         &mut self,
         rotates_ca: bool,

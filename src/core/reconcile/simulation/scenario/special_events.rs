@@ -453,10 +453,14 @@ impl ScenarioRunner {
         }
 
         let old_state = self.state.clone();
+        let old_config = self.config.clone();
         self.state.update_as_recovery_plan_does(backend.new_token, survivor, &backend.lost_servers);
         self.config.servers = remaining_servers.clone();
         self.config.member_servers = remaining_servers;
         let outcome = self.converge_repairing_copied_data().await?;
+        if outcome == ApplyOutcome::Converged {
+            self.check_pre_recovery_apply_is_harmless(old_state.clone(), old_config, &backend.lost_servers).await?;
+        }
         self.reinstall_other_machines(&self.config.servers);
         match outcome {
             ApplyOutcome::Converged => self.check_pre_recovery_destroy_is_harmless(old_state).await,
