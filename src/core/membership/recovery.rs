@@ -285,6 +285,14 @@ pub(super) fn check_member_may_be_stopped<'a>(
     Ok(Some(server))
 }
 
+/// Whether an earlier attempt has made the new cluster. A lost server that returns is no reason to stop then, since
+/// the old cluster has lost its other members.
+fn is_new_cluster_made(servers: &BTreeMap<String, ObservedServer>) -> bool {
+    servers
+        .values()
+        .any(|server| matches!(server, ObservedServer::Reachable(server) if server.has_data_of_recovered_cluster))
+}
+
 /// The names in `lost` that neither the state nor a member knows. There are none while a remaining server was not
 /// reached, since its member may know them.
 fn unknown_lost_servers<'a>(lost: &'a BTreeSet<String>, servers: &BTreeMap<String, ObservedServer>) -> Vec<&'a String> {
@@ -358,6 +366,9 @@ fn check_servers(
     let mut reports = BTreeMap::new();
     for (name, observation) in servers {
         let is_lost = request.servers_declared_lost.contains(name);
+        if is_lost && is_new_cluster_made(servers) {
+            continue;
+        }
         let server = match check_member_may_be_stopped(observation, is_lost, tokens) {
             Ok(Some(server)) => server,
             Ok(None) => {

@@ -69,7 +69,12 @@ impl ClusterHealthChecks<'_> {
         if member_states.has_quorum() != Some(false) || !self.is_first_report_in_run("quorum") {
             return None;
         }
-        self.connections.cluster_session(self.cluster.token()).cluster_observations.record_no_quorum();
+        let session = self.connections.cluster_session(self.cluster.token());
+        session.cluster_observations.record_no_quorum();
+        // Terraform would print this after the recovery has succeeded.
+        if session.shared_plan_info.plans_recovery() {
+            return None;
+        }
         let (voters, healthy_voters) = member_states.total_and_healthy_voter_counts();
         let runs = |server: &str| {
             member_states.down_members.iter().all(|member| member.server != server || member.state.is_running())

@@ -233,7 +233,10 @@ fn a_survivor_that_lags_is_refused_and_the_better_one_keeps_all_writes() -> Resu
         terraform.run_with_codes("apply", &[])
     };
     let assert_refused = || {
-        recover_from("a1")?.expect_refusal("recovery-survivor-behind", &["survivor = \"a2\"", "mv -T"])?;
+        recover_from("a1")?.expect_refusal(
+            "recovery-survivor-behind",
+            &["survivor = \"a2\"", "mv -T", "systemctl restart etcd-main"],
+        )?;
         let has_all_data = "cd /var/lib/etcd-members/main && test -d member/wal && ! ls -d member.before-*";
         staying.iter().try_for_each(|host| run_on(&lab, host, has_all_data).map(drop))
     };

@@ -22,6 +22,7 @@ use crate::core::reconcile::quorum_loss_recovery::{RecoveryError, StepError, rec
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
 use crate::etcd::manual_cleanup;
+use crate::host::manual_commands;
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;
 use crate::plugin::value::{Value, from_value};
@@ -394,9 +395,11 @@ fn cluster_layout(cluster: &str) -> Option<Layout> {
 /// The advice for a server whose data may be newer than the survivor's.
 fn give_up_data_advice(layout: &Layout, server: &str) -> String {
     format!(
-        "This step moved no data. It restarted only members that reported no commit index, to read it from their logs.\n\nTo go on without the data \
-         on {server}, and lose the writes that only it has, run as root on {server}:\n\n  {}\n\nThen apply again. The command moves the data aside, \
+        "This step moved no data. It restarted only members that reported no commit index, to read it from their logs. Those run with the \
+         recovery's options, and without their metrics port. If you give the recovery up, restart the members one at a time, as root on each \
+         server:\n\n  {}\n\nTo go on without the data on {server}, and lose the writes that only it has, run as root on {server}:\n\n  {}\n\nThen apply again. The command moves the data aside, \
          and does not delete it.",
+        manual_commands::restart_on_any_init_system(&format!("etcd-{}", layout.cluster())),
         move_data_aside_command(layout)
     )
 }

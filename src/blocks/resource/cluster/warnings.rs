@@ -241,7 +241,7 @@ pub(crate) fn cluster_rolled_back(cluster: &str, snapshot_file: &str) -> Diagnos
 
 pub(crate) fn cluster_recovered(cluster: &str, survivor: &str) -> Diagnostic {
     let detail = format!(
-        "The cluster has a quorum again, with the data of {survivor}. Warnings of the plan describe the time before the recovery. What is \
+        "The cluster has a quorum again, with the data of {survivor}. What is \
          left to do:\n\n  1. Keep lost or replaced machines off, or delete them.\n  2. Restart the clients that watch keys. Some, such as \
          Traefik, keep old values without an error.\n  3. If servers were lost, add new ones, so that the cluster tolerates a failure \
          again."

@@ -9,9 +9,9 @@ use crate::config::model::private_state::PrivateState;
 use crate::config::model::serials::hcl_to_revoke;
 use crate::config::schema::cluster::CLUSTER;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
+use crate::fleet::members::observe_service::exclude_servers_of_other_clusters;
 use crate::fleet::members::ownership_claim::{MemberOwner, OwnershipClaimOnServer};
-use crate::fleet::servers::revoked_in_process::Revocation;
-use crate::plugin::diagnostics::{Diagnostics, Severity};
+use crate::plugin::diagnostics::Diagnostics;
 use crate::plugin::value::Value;
 
 /// Describes `etcd_member` to the ownership code that it shares with `etcd_k3s_server`.
@@ -64,26 +64,22 @@ impl MemberResource {
             return Diagnostics::new();
         };
         let name = &member.server;
-        match self.connections.connect(server, REFRESH_TIMEOUT).await {
-            Ok(_) => refusals::leaving_not_lost(name).into(),
-            Err(_) => {
-                let mut still_valid = issued_certificates::installed_for_peers(state);
-                let serials = issued_certificates::issued(state).without(&still_valid);
-                // If no server takes the numbers, the cluster's update does, unless the apply fails before it.
-                let revocation =
-                    removal::revoke(&self.connections, member, &decoded.layout, serials.clone(), false).await;
-                let revocation = revocation.filter(Revocation::is_on_any_server);
-                if revocation.is_none() {
-                    still_valid.extend(serials.serials());
-                }
-                let warning = warnings::member_forgotten(name, hcl_to_revoke(&still_valid));
-                let owner = format!("the member on server {name}");
-                revocation
-                    .and_then(|revocation| revocation.diagnostic(&owner, Severity::Warning))
-                    .into_iter()
-                    .chain([warning])
-                    .collect()
-            }
+        // Once a server has the new token, an interrupted recovery has to be finished.
+        if self.connections.connect(server, REFRESH_TIMEOUT).await.is_ok()
+            && exclude_servers_of_other_clusters(&self.connections, &mut member.cluster.clone())
+                .await
+                .servers
+                .is_empty()
+        {
+            return refusals::leaving_not_lost(name).into();
         }
+        let mut still_valid = issued_certificates::installed_for_peers(state);
+        let serials = issued_certificates::issued(state).without(&still_valid);
+        // The servers that miss the numbers are lost too, or get them from the cluster's update. That may not run.
+        let revocation = removal::revoke(&self.connections, member, &decoded.layout, serials.clone(), false).await;
+        if !revocation.is_some_and(|revocation| revocation.is_on_any_server()) {
+            still_valid.extend(serials.serials());
+        }
+        hcl_to_revoke(&still_valid).map(|lines| warnings::member_forgotten(name, &lines)).into_iter().collect()
     }
 }

@@ -327,13 +327,11 @@ pub(crate) fn peers_not_connected(server: &str, undialed_peer_descriptions: &[St
     Diagnostic::warning("peers-not-connected", summary, detail).at(MEMBER.cluster().servers())
 }
 
-pub(crate) fn member_forgotten(server: &str, serials_for_tls: Option<String>) -> Diagnostic {
-    let revoke = serials_for_tls.map(|lines| {
-        format!(" If others may have access to it, add these certificates, which no server has revoked, to `tls` of the cluster:{lines}")
-    });
+pub(crate) fn member_forgotten(server: &str, lines_for_tls: &str) -> Diagnostic {
     let detail = format!(
-        "The cluster's `recovery` lists the server as permanently lost. Keep its machine off, or delete it.{}",
-        revoke.unwrap_or_default().trim_end()
+        "The cluster's `recovery` lists the server as permanently lost. If others may have access to its machine, add these certificates, which \
+         no server has revoked, to `tls` of the cluster:{}",
+        lines_for_tls.trim_end()
     );
     Diagnostic::warning("member-forgotten", format!("Member {server} was only removed from the state"), detail)
         .at(MEMBER.server())

@@ -202,12 +202,12 @@ pub(crate) fn decide_rollback(
     let no_facts = RollbackServerFacts::default();
     let mut refuse = |name: &String, refusal| refusals.entry(name.clone()).or_default().push(refusal);
     for (name, observation) in &observed.servers {
+        let is_lost = rollback.servers_declared_lost.contains(name);
+        if is_lost && super::is_new_cluster_made(&observed.servers) {
+            continue;
+        }
         let rollback_facts = observed.rollback_facts_by_server.get(name).unwrap_or(&no_facts);
-        match check_member_may_be_stopped(
-            observation,
-            rollback.servers_declared_lost.contains(name),
-            [&rollback.old_token, &rollback.new_token],
-        ) {
+        match check_member_may_be_stopped(observation, is_lost, [&rollback.old_token, &rollback.new_token]) {
             Ok(_) if rollback_facts.may_leave_old_member() => refuse(name, RecoveryRefusal::OldMachineStillHasMember),
             Ok(contents) => {
                 reachable.extend(contents.map(|contents| ReachableServer { name, contents, rollback_facts }))

@@ -205,7 +205,9 @@ impl<B: Backend> ClusterReconciler<'_, B> {
         let mut removals = BTreeMap::new();
         let mut refusals = BTreeMap::new();
         for (name, observation) in &observed.removed_servers {
-            let leftovers = observation.as_ref().ok().map(|observation| MemberLeftoversOnServer {
+            // A recovery removes only lost servers. One that is back keeps its data, which has the lost writes.
+            let observation = observation.as_ref().ok().filter(|_| !prior.is_recovering_from_quorum_loss);
+            let leftovers = observation.map(|observation| MemberLeftoversOnServer {
                 member_is_running: observation.member_is_running,
                 member_data_dir: observation.cluster_files.member_data_dir.clone(),
                 other_name_of_same_machine: server_on_same_machine(&observation.machine, locations).map(str::to_owned),

@@ -35,8 +35,8 @@ struct SharedPlanState {
     planned_keys: Vec<PlannedKeys>,
     /// The shared options that this process has planned for each k3s server, by its name.
     k3s_cluster_wide_options_by_server: BTreeMap<String, ClusterWideOptions>,
-    /// The servers that a plan in this process declares permanently lost.
-    servers_declared_lost: BTreeSet<String>,
+    /// The servers that a plan in this process declares permanently lost. `None` without a recovery or a rollback.
+    servers_declared_lost: Option<BTreeSet<String>>,
     planned_restore: Option<PlannedRestore>,
     /// By the names of their servers.
     members_in_state: BTreeMap<String, MemberInState>,
@@ -174,12 +174,16 @@ impl SharedPlanInfo {
 
     /// Records that a plan in this process recovers the cluster without these servers.
     pub fn record_servers_declared_lost(&self, servers: &BTreeSet<String>) {
-        self.state.lock().servers_declared_lost.clone_from(servers);
+        self.state.lock().servers_declared_lost = Some(servers.clone());
     }
 
     /// Whether a plan of this process recovers the cluster without this server.
     pub fn is_server_declared_lost(&self, server: &str) -> bool {
-        self.state.lock().servers_declared_lost.contains(server)
+        self.state.lock().servers_declared_lost.as_ref().is_some_and(|lost| lost.contains(server))
+    }
+
+    pub fn plans_recovery(&self) -> bool {
+        self.state.lock().servers_declared_lost.is_some()
     }
 
     /// Records that Terraform's state has a member on this server.
