@@ -87,6 +87,8 @@ pub fn script_and_unit_contents(layout: &Layout, topology: &Topology, server: &s
             .syslog_identifier("etcd-replaced")
             .in_system_slice()
             .sandbox(&Sandbox {
+                // etcd has a capability for a port below 1024.
+                sees_other_processes: true,
                 writable_paths: WritablePaths::Dirs(&[layout.data_dir().as_str()]),
                 address_families: "AF_INET AF_INET6 AF_NETLINK AF_UNIX",
                 ..Sandbox::default()

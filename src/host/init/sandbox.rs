@@ -15,9 +15,7 @@ ProtectHome=yes
 ProtectHostname=yes
 ProtectKernelLogs=yes
 ProtectKernelModules=yes
-ProtectKernelTunables=yes
-ProtectProc=invisible
-ProtectSystem=strict";
+ProtectKernelTunables=yes";
 /// The settings that every sandbox ends with.
 const FIXED_SETTINGS_AT_END: &str = "\
 RestrictNamespaces=yes
@@ -42,6 +40,8 @@ const WRITABLE_MOUNTS_TO_MAKE_NOEXEC: &str = "-/tmp -/var/tmp -/dev -/dev/shm -/
 pub struct Sandbox<'a> {
     /// The Linux capabilities that the service may have, separated by spaces.
     pub capabilities: &'a str,
+    /// Without this, /proc hides even the processes of the service's own user, if they have a capability.
+    pub sees_other_processes: bool,
     /// A directory that the service can't read. It need not exist.
     pub inaccessible_dir: Option<&'a str>,
     pub writable_paths: WritablePaths<'a>,
@@ -82,6 +82,7 @@ impl Default for Sandbox<'_> {
     fn default() -> Self {
         Self {
             capabilities: "",
+            sees_other_processes: false,
             inaccessible_dir: None,
             writable_paths: WritablePaths::Nowhere,
             allowed_programs: None,
@@ -99,6 +100,10 @@ fn join_as_ignore_if_missing_paths(dirs: &[&str]) -> String {
 impl fmt::Display for Sandbox<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "CapabilityBoundingSet={}\n{FIXED_SETTINGS_AT_START}", self.capabilities)?;
+        if !self.sees_other_processes {
+            writeln!(f, "ProtectProc=invisible")?;
+        }
+        writeln!(f, "ProtectSystem=strict")?;
         if let Some(folder) = self.inaccessible_dir {
             writeln!(f, "InaccessiblePaths=-{folder}")?;
         }
