@@ -7,6 +7,7 @@ mod default_snapshots;
 mod disaster_trials;
 mod disk_space;
 mod everything_on;
+mod false_alarms;
 mod guide;
 mod leases;
 mod lost_cluster;

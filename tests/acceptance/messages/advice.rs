@@ -261,9 +261,6 @@ fn advice_for_a_lost_quorum_works() -> Result<()> {
     wait_for_refusal(&lab, "b1")?;
     user.assert_refused(&gone(&["a1", "b1"])?, &["Code: recovery-lost-server-stays", "remove `recovery`"])?;
     let two = count(&["a1", "b1"], 20002)?;
-    let (output, _) =
-        user.assert_refused(&two, &["Servers belong to a different cluster that is also named main", "`recovery`"])?;
-    run_on(&lab, "b1", &advised_cleanup(&output)?)?;
     user.assert_apply_recovers(&two, &["a1", "b1"]).context("one of before the recovery")
 }
 

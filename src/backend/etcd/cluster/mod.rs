@@ -10,6 +10,7 @@ mod recovery_listeners;
 pub(crate) mod recovery_routes;
 pub(crate) mod refresh;
 pub(crate) mod restore;
+pub(crate) mod returned_servers;
 pub(crate) mod server_scripts;
 pub(crate) mod snapshot_rollback;
 pub(crate) mod survivor_rebuild;

@@ -13,6 +13,7 @@ use super::{
 use crate::backend::etcd::cluster::cleanup::{ClusterCleanup, PriorCluster};
 use crate::backend::etcd::cluster::reconcile::{ChangedServers, ClusterBackend};
 use crate::backend::etcd::cluster::restore::BootstrapSnapshot;
+use crate::backend::etcd::cluster::returned_servers::move_replaced_data_aside;
 use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
 use crate::blocks::ownership::bootstrap_status::set_applied_bootstrap_phase;
 use crate::blocks::ownership::cluster_shrink_warnings;
@@ -138,6 +139,19 @@ impl<'a> ClusterApply<'a> {
             }
             diagnostics.append(recovery_diagnostics);
             bumped_revision = Some(revision);
+        } else if let Some(prior) = &rerouted_prior {
+            let moved = move_replaced_data_aside(
+                self.connections,
+                prior,
+                (&self.cluster, &self.topology),
+                self.connect_timeout,
+            );
+            diagnostics.extend(
+                Box::pin(moved)
+                    .await
+                    .iter()
+                    .map(|(server, path)| super::warnings::replaced_data_moved_aside(server, path)),
+            );
         }
 
         let outcome = self.reconcile(&backend, diagnostics).await?;

@@ -384,3 +384,11 @@ pub(crate) fn advertised_private_across_networks(servers: Vec<&str>) -> Diagnost
     let summary = "Private addresses mislead clients in other networks";
     Diagnostic::warning("advertised-private-across-networks", summary, detail).at(CLUSTER.advertise_to_clients())
 }
+
+pub(crate) fn replaced_data_moved_aside(server: &str, path: &str) -> Diagnostic {
+    let detail = format!(
+        "The server had a stopped member of this cluster from before a recovery or a rollback. That data is now in {path}, and may have \
+         writes that the cluster lost. Delete it when you no longer need them."
+    );
+    Diagnostic::warning("replaced-data-moved-aside", format!("The old data of server {server} was moved aside"), detail)
+}
