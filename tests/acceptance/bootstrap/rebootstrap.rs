@@ -158,3 +158,21 @@ pub(crate) fn recover_moved_aside_data(lab: &Lab, terraform: &Terraform<'_>, bas
     terraform.assert_empty_plan()?;
     Ok(())
 }
+
+#[test]
+#[ignore = "in a slice: tests/slow rare-cases"]
+fn a_second_cluster_with_the_same_token_is_refused() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("same-token")).only_hosts(&["a1", "a2"]).start()?;
+    let terraform = Terraform::new(&lab, "1.15")?;
+    let cluster = |name: &str, server: &str, token: &str| {
+        format!(
+            "resource \"etcd_cluster\" \"{name}\" {{\nname = \"{name}\"\ntoken = \"{token}\"\nservers = {{ {server} = etcd_server.{server} }}\n}}\n"
+        )
+    };
+    let first = Configuration::new(&lab, &["a1", "a2"], ETCD_VERSION)?.only_servers().render()
+        + &cluster("one", "a1", "shared");
+    terraform.write_config_and_init(&(first.clone() + &cluster("two", "a2", "shared")))?;
+    terraform.run_with_codes("plan", &[])?.expect_refusal("cluster-token-shared", &["one", "two"])?;
+    terraform.write_file("main.tf", &(first + &cluster("two", "a2", "own")))?;
+    terraform.run_with_codes("plan", &[])?.expect_success().map(drop)
+}

@@ -29,7 +29,7 @@ use crate::fleet::servers::planned_routes;
 use crate::fleet::servers::unreachable;
 use crate::fleet::{ssh_links, terraform_command};
 use crate::plugin::block::{PlanRequest, PlanResponse};
-use crate::plugin::diagnostics::{Diagnostics, Severity};
+use crate::plugin::diagnostics::{Diagnostic, Diagnostics, Severity};
 use crate::plugin::value::Value;
 
 const INTENTS_FOR_BOOTSTRAPPED_CLUSTER: &[RunIntent] =
@@ -190,6 +190,7 @@ impl ClusterResource {
             diagnostics.extend(outdated_state::refuse_if_state_is_outdated(connections, prior_state, planned_state));
         }
         diagnostics.append(conflicts);
+        diagnostics.extend(self.refuse_shared_token(planned_state));
         if is_bootstrapped {
             let check = renamed_servers::refuse_name_moved_to_used_machine(
                 connections,
@@ -251,6 +252,14 @@ impl ClusterResource {
             Box::pin(self.query_members_down(prior)),
         )
         .await
+    }
+
+    fn refuse_shared_token(&self, planned: &Value) -> Option<Diagnostic> {
+        let token = planned.known(CLUSTER.token()).filter(|_| terraform_command::has_one_plan_per_process())?;
+        let name = planned.known(CLUSTER.name())?;
+        let cluster = rebootstrap_protection::to_planned_cluster(planned);
+        let other = self.connections.cluster_session(token).shared_plan_info.declare_cluster(&cluster)?;
+        Some(refusals::cluster_token_shared(name, &other))
     }
 
     fn check_ca_keys(&self, planned: &Value) -> Diagnostics {

@@ -221,3 +221,12 @@ pub(crate) fn certificate_in_both_lists(serial: &Serial) -> Diagnostic {
     Diagnostic::refusal("certificate-in-both-lists", "A certificate is both revoked and unrevoked", detail)
         .at(CLUSTER.tls().unrevoked())
 }
+
+pub(crate) fn cluster_token_shared(cluster: &str, other_cluster: &str) -> Diagnostic {
+    let detail = format!(
+        "The clusters {other_cluster} and {cluster} have the same `token`, by which the provider tells clusters apart. This step changed \
+         nothing. Leave `token` out of the new cluster, or give it another one. If both clusters exist already, give one of them and its \
+         resources a provider alias of their own."
+    );
+    Diagnostic::refusal("cluster-token-shared", "Two clusters have the same token", detail).at(CLUSTER.token())
+}

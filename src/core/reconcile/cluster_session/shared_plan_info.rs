@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use crate::access::prefix::overlap;
 use crate::access::regrouping::{PlannedKeys, Regrouping};
+use crate::membership::bootstrap::accidental_rebootstrap::PlannedCluster;
 use crate::membership::k3s::cluster_wide_options::ClusterWideOptions;
 use crate::membership::leaving::PlannedClusterOutcome;
 
@@ -37,6 +38,8 @@ struct SharedPlanState {
     k3s_cluster_wide_options_by_server: BTreeMap<String, ClusterWideOptions>,
     /// The servers that a plan in this process declares permanently lost. `None` without a recovery or a rollback.
     servers_declared_lost: Option<BTreeSet<String>>,
+    /// The first cluster with this token that a plan in this process creates or keeps.
+    first_cluster: Option<PlannedCluster>,
     planned_restore: Option<PlannedRestore>,
     /// By the names of their servers.
     members_in_state: BTreeMap<String, MemberInState>,
@@ -180,6 +183,15 @@ impl SharedPlanInfo {
     /// Whether a plan of this process recovers the cluster without this server.
     pub fn is_server_declared_lost(&self, server: &str) -> bool {
         self.state.lock().servers_declared_lost.as_ref().is_some_and(|lost| lost.contains(server))
+    }
+
+    /// Records a cluster with this token, and returns the name of another one that has it too. Terraform plans a
+    /// replaced cluster twice.
+    pub fn declare_cluster(&self, cluster: &PlannedCluster) -> Option<String> {
+        let mut state = self.state.lock();
+        let first = state.first_cluster.get_or_insert_with(|| cluster.clone());
+        let are_located = !first.server_locations.is_empty() && !cluster.server_locations.is_empty();
+        (first.name != cluster.name || (are_located && !first.shares_servers(cluster))).then(|| first.name.clone())
     }
 
     pub fn plans_recovery(&self) -> bool {
