@@ -70,6 +70,7 @@ pub fn render(layout: &Layout, spec: &UnitSpec) -> String {
     let no_exec_dirs = [data_dir.as_str(), run_dir.as_str()];
     let sandbox = Sandbox {
         capabilities,
+        sees_other_processes: false,
         inaccessible_dir: None,
         writable_paths: WritablePaths::Dirs(&writable_dirs),
         allowed_programs: Some(AllowedPrograms {

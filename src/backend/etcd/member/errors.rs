@@ -22,6 +22,7 @@ use crate::fleet::members::etcd_client::EtcdClientError;
 use crate::fleet::members::member_states::{DownMember, format_as_lines, unhealthy_members_paragraph};
 use crate::fleet::servers::clock_skew::SevereClockSkew;
 use crate::fleet::servers::connections::ConnectionError;
+use crate::fleet::servers::parallel::ServerStepError;
 use crate::host::RunError;
 
 /// Why the desired files of a member can't be rendered.
@@ -47,6 +48,8 @@ pub(crate) enum MemberApplyError {
     ConnectionFailed(#[from] ConnectionError),
     #[error(transparent)]
     ScriptFailed(#[from] RunError),
+    #[error(transparent)]
+    PeerNotRead(#[from] ServerStepError),
     #[error(transparent)]
     BinaryInstallOrCheckFailed(#[from] BinaryError),
     /// The member's desired files can't be rendered.
