@@ -206,6 +206,6 @@ own_files | grep -vxF "$file" | while read -r old; do
   rm -f "$old" && echo "deleted $old"
   others=$((others - 1))
 done
-rm -f "$directory/.$cluster.untaken"
+if [ -n "$untaken" ]; then rm -f "$untaken"; fi
 if [ "$is_default" = yes ]; then fit_quarter 0; fi
 echo "took $file of $size bytes"

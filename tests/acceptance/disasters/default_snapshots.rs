@@ -45,7 +45,7 @@ fn the_default_arrives_as_drift_survives_an_import_and_can_be_turned_off() -> Re
     ensure!(is_null()?);
 
     terraform.converge(&cluster.with_member("snapshots", "{ schedule = \"never\" }").render())?;
-    ensure!(!leftovers(&lab, "a1")?.contains("snapshot"), "the timer stays");
+    ensure!(!leftovers(&lab, "a1")?.contains("etcd-snapshot@"), "the timer stays");
     run_on(&lab, "a1", "ls /var/lib/etcd-snapshots/main/*.db")?;
     ensure!(member_start_times(&lab, &hosts)? == started, "a member restarted");
     Ok(())

@@ -24,7 +24,7 @@ const DELAYED_COMMIT_CONFIG: &str = "{ \"backend-batch-interval\" = \"600s\", \"
 
 /// A script that removes a cluster's services and files from a server.
 pub(crate) const WIPE_CLUSTER_SCRIPT: &str = "systemctl disable --now etcd-reconnect@main; userdel etcd_reconnect; rm -rf /etc/etcd-reconnect /etc/systemd/system/etcd-reconnect@main.service; \
-    systemctl disable --now etcd-main etcd-hosts@main.path etcd-replaced@main; userdel etcd-main; rm -rf /var/lib/etcd-members /etc/etcd /etc/systemd/system/etcd-replaced@main.service /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.*; \
+    systemctl disable --now etcd-main etcd-hosts@main.path etcd-replaced@main etcd-snapshot@main.timer; userdel etcd-main; rm -rf /var/lib/etcd-members /var/lib/etcd-snapshots /etc/systemd/system/etcd-snapshot@main.* /etc/etcd /etc/systemd/system/etcd-replaced@main.service /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.*; \
      systemctl daemon-reload; sed -i '/^# BEGIN etcd cluster/,/^# END etcd cluster/d' /etc/hosts";
 
 /// The HCL value of `recovery` from `survivor` without the members `lost`, with the required `accept_data_loss`

@@ -177,8 +177,8 @@ if [ -n "$schedule" ]; then
     tell snapshots.directory "a user other than root can write to $snapshot_directory ($loose), or owns it$why"
   elif [ -n "$snapshot_directory" ] && [ -n "$has_default_snapshots" ]; then
     near_snapshots=$snapshot_directory near_data=$data
-    while [ ! -e "$near_snapshots" ] && [ ! -L "$near_snapshots" ] && [ -n "$near_snapshots" ]; do near_snapshots=${near_snapshots%/*}; done
-    while [ ! -e "$near_data/" ]; do near_data=${near_data%/*}; done
+    while [ ! -e "$near_snapshots" ] && [ ! -L "$near_snapshots" ] && [ "$near_snapshots" != "${near_snapshots%/*}" ]; do near_snapshots=${near_snapshots%/*}; done
+    while [ ! -e "$near_data" ] && [ "$near_data" != "${near_data%/*}" ]; do near_data=${near_data%/*}; done
     if [ ! -d "$near_snapshots/" ] || [ ! -w "$near_snapshots/" ]; then
       tell snapshots.directory "root can't make or write $snapshot_directory"
     elif [ "$(stat -c %d "$near_snapshots/")" != "$(stat -c %d "$near_data/")" ]; then
