@@ -46,6 +46,10 @@ pub async fn check_replacements_keep_quorum(
         machines[name] == MachinePlan::Replaced && !has_new_machine
     };
     let is_protected = matches!(protection, Value::Null | Value::Bool(true));
+    let survivor = planned.known(CLUSTER.recovery().survivor()).filter(|_| recovers && is_protected);
+    if let Some(survivor) = machines.keys().find(|name| survivor == Some(name.as_str()) && is_still_to_replace(name)) {
+        return warnings::survivor_protected(cluster, survivor).into();
+    }
     let can_prevent_loss = is_protected && !recovers && machines.keys().any(is_still_to_replace);
     let finding = find_quorum_risk(&machines, &unavailable_servers.unwrap_or_default()).map(|risk| {
         if risk.quorum_loss_is_certain && can_prevent_loss {
@@ -240,6 +244,31 @@ mod tests {
             assert_eq!(refusal.code, Some("machines-protected"));
             assert_eq!(refusal.detail.contains("terraform apply -target="), offers_target, "{}", refusal.detail);
         }
+    }
+
+    #[tokio::test]
+    async fn a_recovery_keeps_the_machine_of_its_survivor() {
+        let code = async |survivor: &str, id: Value, protection: Value, absent: AbsentMembers| {
+            let cluster = |id: Value| {
+                let server = |id: Value| Value::object([("instance_id", id), ("machine_revision", "1".into())]);
+                let servers = [("a1", server(id)), ("b1", server("old".into())), ("c1", server("old".into()))];
+                let recovery = Value::object([("survivor", survivor.into())]);
+                let protection = ("deletion_protection", protection.clone());
+                Value::object([("servers", Value::object(servers)), ("recovery", recovery), protection])
+            };
+            let session = Connections::default().session_without_token("token");
+            session.cluster_observations.record_unavailable_servers(UnavailableServers::default());
+            let (prior, planned) = (cluster("old".into()), cluster(id));
+            let reported = check_replacements_keep_quorum(&session, &prior, &planned, true, async { absent }).await;
+            reported.iter().find_map(|one| one.code)
+        };
+        let (refused, warned) = (Some("recovery-survivor-replaced"), Some("machines-may-be-replaced"));
+        let stopped = || absent(&["a1", "b1", "c1"], &[], &[]);
+        assert_eq!(code("a1", Value::Unknown, Value::Null, stopped()).await, refused);
+        assert_eq!(code("a1", "new".into(), Value::Null, absent(&["a1", "b1"], &[], &["a1"])).await, refused);
+        assert_eq!(code("a1", "new".into(), Value::Null, stopped()).await, warned, "its volume has moved already");
+        assert_eq!(code("a1", Value::Unknown, false.into(), stopped()).await, warned);
+        assert_eq!(code("b1", Value::Unknown, Value::Null, stopped()).await, warned);
     }
 
     #[test]

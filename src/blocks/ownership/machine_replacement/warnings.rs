@@ -53,6 +53,16 @@ pub(crate) fn machines_protected(
     Diagnostic::refusal("machines-protected", summary, detail).at(CLUSTER.servers())
 }
 
+pub(crate) fn survivor_protected(cluster: &str, survivor: &str) -> Diagnostic {
+    let detail = format!(
+        "Server {survivor} gets a new machine in this plan, according to its `instance_id`, and the recovery needs the data on its old one. This \
+         step changed nothing. Undo the change that replaces the instance, and make it again once the cluster has three members. Set \
+         `deletion_protection = false` for this apply only if the instance stays, or keeps its data volume."
+    );
+    let summary = format!("This plan would erase the survivor of the cluster {cluster}");
+    Diagnostic::refusal("recovery-survivor-replaced", summary, detail).at(CLUSTER.recovery().survivor())
+}
+
 pub(crate) fn machines_are_new(cluster: &str, servers: Vec<&str>) -> Diagnostic {
     let detail = format!(
         "These servers have none of the cluster's files, as after a reinstallation: {}. Their members are missing, so the cluster tolerates \
