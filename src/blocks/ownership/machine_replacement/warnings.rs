@@ -44,7 +44,8 @@ pub(crate) fn machines_protected(
     };
     let detail = format!(
         "{}{} So the plan is refused, unless the cluster has `deletion_protection = false`. This step changed nothing. {target_advice}Replace \
-         one instance in each apply, with `terraform apply -replace='<instance>'`. Set `deletion_protection = false` for this apply only if \
+         one instance in each apply, with `terraform apply -replace='<instance>'`. If one change replaces several instances, as a new SSH key \
+         does, first add it to their `ignore_changes`. Set `deletion_protection = false` for this apply only if \
          all instances keep their data volumes, or if the old machines are lost for good. {GUIDE_REFERENCE}",
         causes.concat(),
         describe_quorum_risk(&risk)

@@ -7,7 +7,7 @@ pub const ETCD_DATA_LOST_ADVICE: &str = "Take the first case that applies:\n\n\
     3. If a rollback was interrupted, put its `recovery` back, and apply: the previous data is in \
     `member.before-<time>` in the data directories.\n\
     4. If you have a snapshot, follow the guide \"Roll back to a snapshot\", which keeps \
-    the CAs.\n\
+    the CAs. By default, each server has daily ones in /var/lib/etcd-snapshots.\n\
     5. Otherwise replace the cluster with a new one, which gets a new ID and new CAs:\n\n  terraform apply -replace=etcd_cluster.<name>\n\n\
     To restore the new cluster from a snapshot, first add `restore = { snapshot_file = \"<file>\" }` to the \
     etcd_cluster. Without `restore` the new cluster starts empty";

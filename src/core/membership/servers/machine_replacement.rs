@@ -60,7 +60,7 @@ pub struct MachineReplacementQuorumRisk {
     /// The unavailable servers whose members are down or silent.
     pub servers_with_member_down: Vec<String>,
     pub server_count: usize,
-    /// Whether the cluster has no quorum even before the plan is applied.
+    /// Whether the cluster has no quorum even before the plan is applied. A plan that reaches no server can't tell.
     pub quorum_is_lost_already: bool,
     /// Whether the quorum is lost even if only changed instance IDs, missing data, and members that are down or silent
     /// are counted.
@@ -115,7 +115,7 @@ pub fn find_quorum_risk(
         unavailable_servers,
         servers_with_member_down,
         server_count: machines.len(),
-        quorum_is_lost_already: is_too_many(&casts_no_vote),
+        quorum_is_lost_already: is_too_many(&casts_no_vote) && unavailable.unreachable.len() < machines.len(),
         quorum_loss_is_certain: takes_needed_member || takes_needed_data,
     })
 }
