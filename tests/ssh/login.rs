@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use terraform_provider_etcd::host::{
-    BecomeRootError, ConnectError, ConnectOptions, Credential, HostKeyPolicy, RunError, Script, Secret, Sudo,
-    UploadOutcome,
+    BecomeRootError, ConnectError, ConnectOptions, Credential, HostKeyPolicy, LoginIdentity, RunError, Script, Secret,
+    Sudo, UploadOutcome,
 };
 
 use crate::sshd::{
-    Agent, PASSWORD, Sshd, User, add_key_with_passphrase, free_port, hashed_known_hosts, make_key, sign_user_key,
+    Agent, PASSWORD, Sshd, User, add_key_with_passphrase, free_port, hashed_known_hosts, make_key, run_checked,
+    sign_user_key,
 };
 use crate::{connect, hosts, run_line, upload_of};
 
@@ -221,6 +222,26 @@ async fn a_certificate_in_an_agent_logs_in() {
             let opens = certified && kind != "rsa";
             assert_eq!(connected.is_ok(), opens, "{kind}: {:?}", connected.err());
         }
+    }
+}
+
+#[tokio::test]
+async fn an_agent_with_more_than_8_kib_of_keys_logs_in() {
+    let server = Sshd::start("MaxAuthTries 20");
+    let other_key = |number: usize| {
+        let key = server.path(&format!("other_{number}"));
+        let options = ["-q", "-t", "ed25519", "-N", "", "-C", &"c".repeat(1000), "-f"];
+        run_checked(std::process::Command::new("ssh-keygen").args(options).arg(&key));
+        key
+    };
+    let keys: Vec<_> = (0..9).map(other_key).chain([server.path("user")]).collect();
+    let dir = tempfile::tempdir().expect("a folder");
+    let agent = Agent::start(dir.path(), &keys);
+    let mut target = server.target();
+    for allowed_keys in [None, LoginIdentity::from_public_key(&server.read("user.pub")).map(|key| vec![key])] {
+        let socket = Some(agent.socket.clone());
+        target.credentials = vec![Credential::Agent { preferred_keys: Vec::new(), socket, allowed_keys }];
+        connect(&target).await.expect("logged in");
     }
 }
 

@@ -1,8 +1,8 @@
 //! The SSH transport implemented with libssh2. No code outside this directory uses the crate `ssh2`.
 
+mod agent_relay;
 mod channel_pump;
 mod codes;
-mod fido_agent_keys;
 mod key_login_failure;
 mod session_loop;
 
@@ -13,7 +13,6 @@ use ssh2::{ErrorCode, KeyboardInteractivePrompt, MethodType, Prompt, Session};
 use super::transport::{AuthOutcome, IoThreadContext, RemainingAuthMethods, Transport, TransportError};
 use crate::host::login::algorithms::{CIPHERS, KEY_EXCHANGES, MACS};
 use crate::host::login::identity::LoginIdentity;
-use crate::host::login::known_hosts::HostKey;
 use crate::host::login::target::Credential;
 use crate::host::platform::Socket;
 use crate::host::secret::Secret;
@@ -222,11 +221,9 @@ fn try_agent_keys(
 
     let mut attempts = Vec::from_iter(check_certificates_are_in_agent(preferred_keys, &identities, refused_keys));
     for identity in candidates {
-        let is_fido_key = HostKey::from_wire_format(identity.blob()).is_some_and(|key| key.is_fido_key());
-        let login = if is_fido_key {
-            fido_agent_keys::log_in(session, user, socket, identity)
-        } else {
-            agent.userauth(user, identity)
+        let login = match agent.as_ref().filter(|_| !agent_relay::is_fido_key(identity)) {
+            Some(agent) => agent.userauth(user, identity),
+            None => agent_relay::log_in(session, user, socket, identity),
         };
         let outcome = classify_auth_result(&format!("agent's key \"{}\"", identity.comment()), login);
         let is_final = matches!(
@@ -241,19 +238,27 @@ fn try_agent_keys(
     attempts
 }
 
-/// Connects to the agent, and lists its keys.
+/// Connects to the agent, and lists its keys. The connection is `None` if only the relay can list them.
 fn connect_to_agent(
     session: &Session,
     socket: Option<&std::path::Path>,
-) -> Result<(ssh2::Agent, Vec<ssh2::PublicKey>), ssh2::Error> {
+) -> Result<(Option<ssh2::Agent>, Vec<ssh2::PublicKey>), ssh2::Error> {
     let mut agent = session.agent()?;
     if let Some(path) = socket {
         agent.set_identity_path(path)?;
     }
     agent.connect()?;
-    agent.list_identities()?;
-    let identities = agent.identities()?;
-    Ok((agent, identities))
+    match agent.list_identities() {
+        Err(error) if error.code() == ErrorCode::Session(codes::AGENT_PROTOCOL) => {
+            // An agent may serve one connection at a time.
+            drop(agent);
+            Ok((None, agent_relay::list_keys(session, socket)?))
+        }
+        listed => {
+            let identities = listed.and_then(|()| agent.identities())?;
+            Ok((Some(agent), identities))
+        }
+    }
 }
 
 /// Reports a named certificate that can't be offered: the agent lacks it, and it was not tried with a key file.
