@@ -169,12 +169,18 @@ impl OpenSshHostSettings {
         settings.with_tokens_expanded(&query.host)
     }
 
-    /// Expands the paths of keys and certificates, and the proxy command.
+    /// Expands the paths of keys and certificates, the jump hosts, and the proxy command.
     fn with_tokens_expanded(self, original_host: &str) -> Self {
         let expand = |text: &str| self.expand_tokens(text, original_host);
         let expand_path =
             |path: &PathBuf| PathBuf::from(expand_environment_variables(&expand(&path.to_string_lossy())));
+        let expand_jump = |jump: &JumpHost| JumpHost {
+            host: expand(&jump.host),
+            user: jump.user.as_deref().map(expand),
+            port: jump.port,
+        };
         Self {
+            proxy_jumps: self.proxy_jumps.iter().map(expand_jump).collect(),
             identity_files: self.identity_files.iter().map(expand_path).collect(),
             certificate_files: self.certificate_files.iter().map(expand_path).collect(),
             proxy_command: self.proxy_command.as_deref().map(expand),
@@ -324,6 +330,13 @@ mod tests {
         assert_eq!(read.agent, IdentityAgent::AtSocket(path.into()));
         assert_eq!(read.proxy_command.as_deref(), Some("x ${PATH}"));
         assert_eq!(OpenSshHostSettings::parse("identityagent $NOT_SET", &query_for("a")).agent, IdentityAgent::None);
+    }
+
+    #[test]
+    fn tokens_in_jump_hosts_are_expanded() {
+        let read = OpenSshHostSettings::parse("proxyjump %r@gate.%n:2200\nuser admin\n", &query_for("inner"));
+        let jump = JumpHost { host: "gate.inner".to_owned(), user: Some("admin".to_owned()), port: Some(2200) };
+        assert_eq!(read.proxy_jumps, [jump]);
     }
 
     #[test]
