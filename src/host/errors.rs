@@ -80,7 +80,7 @@ pub enum ConnectError {
     /// No host key is known for the server, and the policy does not accept new keys.
     #[error(
         "{server}: its host key is not known: the server presented {} ({}). Compare that fingerprint with what \
-         `{PRINT_FINGERPRINTS_COMMAND}` prints on the machine. If the fingerprints are equal, write this into the server's `ssh`:\n  host_key = \
+         `{PRINT_FINGERPRINTS_COMMAND}` prints on the machine. If the fingerprints are equal, write this into {config_location}:\n  host_key = \
          \"{}\"\nor this line into a known_hosts file:\n  {known_hosts_name} {}\nWith `ssh.host_key_checking = \"accept_new\"` the first key of a server is \
          accepted and pinned{}",
         .presented_key.fingerprint(), .presented_key.algorithm(), .presented_key.to_openssh_line(), .presented_key.to_openssh_line(), format_unusable_known_hosts_lines(.unusable_known_hosts_lines)
@@ -90,6 +90,7 @@ pub enum ConnectError {
         server: String,
         /// The server's name in known_hosts files.
         known_hosts_name: String,
+        config_location: &'static str,
         presented_key: Box<HostKey>,
         /// The known_hosts lines about the server that can't be used, each with the reason.
         unusable_known_hosts_lines: Vec<String>,
@@ -97,7 +98,7 @@ pub enum ConnectError {
     /// A known_hosts file names a CA for the server, but the server presented no valid certificate from that CA.
     #[error(
         "{server}: {known_hosts_ca_locations} names an SSH CA for this server, but {reason}. Nothing was sent. Sign the server's host key for this name. Or check the \
-         fingerprint {} on the machine, and write this into the server's `ssh`:\n  host_key = \"{}\"",
+         fingerprint {} on the machine, and write this into {config_location}:\n  host_key = \"{}\"",
         .presented_key.fingerprint(), .presented_key.to_openssh_line()
     )]
     HostKeyNotCertified {
@@ -107,6 +108,7 @@ pub enum ConnectError {
         known_hosts_ca_locations: String,
         /// What is wrong with the server's host certificate.
         reason: String,
+        config_location: &'static str,
         presented_key: Box<HostKey>,
     },
     /// The server presented a different host key than the known one. This error is never retried.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use terraform_provider_etcd::config::model::server::ServerModel;
 use terraform_provider_etcd::config::ssh_settings::{PresentedHostKeys, SshConfig};
 use terraform_provider_etcd::fleet::servers::connections::{ConnectionError, Connections};
-use terraform_provider_etcd::host::{ConnectError, Host};
+use terraform_provider_etcd::host::{ConnectError, Host, HostKeyPolicy};
 use terraform_provider_etcd::plugin::value::{Value, from_value};
 use tokio_util::sync::CancellationToken;
 
@@ -154,6 +154,17 @@ fn target_behind_bastion(bastion: &Sshd, at: &Sshd, port: u16) -> terraform_prov
     let mut target = at.target();
     (target.port, target.bastion) = (port, Some(Box::new(bastion.target())));
     target
+}
+
+#[tokio::test]
+async fn the_unknown_key_of_a_bastion_belongs_into_the_bastion() {
+    let (bastion, server) = (Sshd::start(""), Sshd::start(""));
+    let mut target = target_behind_bastion(&bastion, &server, server.port);
+    let first_hop = target.bastion.as_mut().expect("a bastion");
+    first_hop.host_key_policy = HostKeyPolicy::Strict { known_hosts: Vec::new(), pinned_key: None };
+    first_hop.host_key_config_location.is_bastion_key = true;
+    let error = crate::connect(&target).await.expect_err("unknown").root_cause().to_string();
+    assert!(error.contains("into `ssh.bastion`") && error.contains(&bastion.host_key_line("ed25519")), "{error}");
 }
 
 #[tokio::test]

@@ -58,6 +58,20 @@ async fn host_keys_are_checked_under_each_policy() {
 }
 
 #[tokio::test]
+async fn a_known_key_of_an_unsupported_type_is_neither_changed_nor_new() {
+    let server = Sshd::start("");
+    let mut target = server.target();
+    let unsupported = "HOST ssh-mldsa-44 AAAADHNzaC1tbGRzYS00NAAAAAA=";
+    target.host_key_policy =
+        HostKeyPolicy::AcceptNew { known_hosts: vec![server.known_hosts(unsupported)], pinned_key: None };
+    let error = connect(&target).await.expect_err("not accepted").to_string();
+    let line = format!("[127.0.0.1]:{} {}", server.port, server.host_key_line("ed25519"));
+    assert!(error.contains("no known key has a type") && error.contains(&line), "{error}");
+    server.known_hosts(&format!("{unsupported}\n{line}"));
+    connect(&target).await.expect("known");
+}
+
+#[tokio::test]
 async fn each_kind_of_credential_logs_in_or_explains_its_failure() {
     let server = Sshd::start("PasswordAuthentication yes");
     let other = Sshd::start("");

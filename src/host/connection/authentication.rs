@@ -171,17 +171,31 @@ fn verify_host_key(
 ) -> Result<Vec<String>, ConnectError> {
     let server = target.to_string();
     let presented_key = Box::new(key.clone());
+    let unknown = |unusable_known_hosts_lines| ConnectError::HostKeyUnknown {
+        server: target.to_string(),
+        known_hosts_name: target.known_hosts_name(),
+        config_location: target.host_key_config_location.attribute_text(),
+        presented_key: Box::new(key.clone()),
+        unusable_known_hosts_lines,
+    };
+    let is_supported = |algorithm: &str| algorithm == "ssh-rsa" || algorithms::HOST_KEY_ALGORITHMS.contains(&algorithm);
     match known_keys.check_key(key) {
         HostKeyCheckResult::Trusted => Ok(Vec::new()),
         HostKeyCheckResult::Unknown { unusable_lines } if target.host_key_policy.accepts_unknown_hosts() => {
             Ok([unusable_lines, missing_known_hosts_messages(target)].concat())
         }
-        HostKeyCheckResult::Unknown { unusable_lines } => Err(ConnectError::HostKeyUnknown {
-            server,
-            known_hosts_name: target.known_hosts_name(),
-            presented_key,
-            unusable_known_hosts_lines: [unusable_lines, missing_known_hosts_messages(target)].concat(),
-        }),
+        HostKeyCheckResult::Unknown { unusable_lines } => {
+            Err(unknown([unusable_lines, missing_known_hosts_messages(target)].concat()))
+        }
+        // `accept_new` does not apply, since the server is not new.
+        HostKeyCheckResult::Changed { expected_key_origin, .. }
+            if !known_keys.trusted_algorithms().into_iter().any(is_supported) =>
+        {
+            let types = known_keys.trusted_algorithms().join(", ");
+            Err(unknown(vec![format!(
+                "{expected_key_origin}: no known key has a type that the provider supports ({types})"
+            )]))
+        }
         HostKeyCheckResult::Changed { expected_fingerprints, expected_key_origin } => {
             let source = match expected_key_origin.as_str() {
                 PINNED_KEY_ORIGIN_TEXT => ExpectedKeySource::Pinned,
@@ -232,6 +246,7 @@ fn verify_host_key_with_cas(
         server: target.to_string(),
         known_hosts_ca_locations: lines.join(", "),
         reason,
+        config_location: target.host_key_config_location.attribute_text(),
         presented_key: Box::new(key.clone()),
     })
 }

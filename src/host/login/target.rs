@@ -44,6 +44,16 @@ pub struct HostKeyConfigLocation {
     pub user_named_known_hosts_file: bool,
 }
 
+impl HostKeyConfigLocation {
+    /// The attribute into which the user writes `host_key`.
+    pub(crate) fn attribute_text(self) -> &'static str {
+        match self.is_bastion_key {
+            true => "`ssh.bastion` of the provider, or of each server that names this bastion itself",
+            false => "this server's `ssh`",
+        }
+    }
+}
+
 impl SshTarget {
     /// Creates a target with the defaults: port 22, `sudo` without a password, a keep-alive every 15 s, no bastion and
     /// no credentials.

@@ -37,10 +37,7 @@ pub(super) enum ExpectedKeySource<'a> {
 /// so Terraform does not wrap them and they can be copied.
 pub(super) fn advice(target: &SshTarget, expected: ExpectedKeySource<'_>, new_key: &HostKey) -> String {
     let origin = target.host_key_config_location;
-    let config_location = match origin.is_bastion_key {
-        true => "`ssh.bastion` of the provider, or of each server that names this bastion itself",
-        false => "this server's `ssh`",
-    };
+    let config_location = origin.attribute_text();
     let attribute = format!("\n\n  host_key = \"{}\"\n\n", new_key.to_openssh_line());
     match expected {
         ExpectedKeySource::PresentedEarlierInRun => {
