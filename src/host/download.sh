@@ -43,6 +43,7 @@ download() (
   fi
   if [ -z "$failed" ]; then exit 0; fi
   if [ -f "$2" ] && [ "$(wc -c <"$2")" -ge $(($3 * 1048576)) ]; then fail 69 "$shown is larger than $3 MiB, which is more than any release"; fi
-  fail 69 "$shown can't be fetched from this server: $(grep -v '^  [A-Za-z-]*: ' "$said" | tail -n 1)
+  # curl follows the cause of a TLS failure with general advice.
+  fail 69 "$shown can't be fetched from this server: $({ grep '^curl: (' "$said" || grep -v '^  [A-Za-z-]*: ' "$said"; } | tail -n 1)
 If the server has no way there (github.com has no IPv6), set \`upload\` to send the program from the machine that runs Terraform"
 )

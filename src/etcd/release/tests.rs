@@ -291,6 +291,9 @@ fn a_download_over_tls_never_continues_without_it() {
         assert!(reported.contains("/sums/SHA256SUMS can't be fetched"), "{reported}");
         if bin.ends_with("curl") {
             assert_eq!(plain.request_count.load(Ordering::SeqCst), queried, "it was asked without TLS");
+            let untrusted =
+                run_fetch_etcd_with_ca(None, Some(&bin), &dir, &secure.url("/v/etcd.tar.gz"), "", ALL_BINARIES);
+            assert!(stderr_of_failure(&untrusted, 69).contains("curl: (60) SSL certificate"), "{untrusted:?}");
         }
         // Without TLS, only a checksum that is known in advance identifies the archive.
         let reported = stderr_of_failure(&fetch(&plain.url("/v/etcd.tar.gz"), ""), 65);
