@@ -43,7 +43,7 @@ use crate::config::ssh_settings::{SSH, SshConfig, SshConfigError};
 use crate::fleet::repeated_plans::FirstPlanWarnings;
 use crate::fleet::servers::connections::{CaKeysModel, Connections};
 use crate::fleet::servers::original_servers;
-use crate::fleet::{run_notes, terraform_command};
+use crate::fleet::{offline, run_notes, terraform_command};
 use crate::plugin::block::{
     Context, Deferral, DynAction, DynDataSource, DynEphemeralResource, DynListResource, DynResource, Function,
     OriginalMap, Provider,
@@ -118,6 +118,19 @@ struct EtcdProvider {
     list_resources: Vec<Box<DynListResource<'static>>>,
 }
 
+impl EtcdProvider {
+    /// The job that plans offline has no secrets. So no key file is read, and the CAs' keys count as unknown.
+    fn configure_offline(&self, context: &Context, config: &Value) -> Diagnostics {
+        self.connections.go_offline();
+        match decode_ssh_config(config) {
+            Some(Ok(ssh)) => self.connections.configure(ssh, None, false, context.stop.clone()),
+            Some(Err(diagnostic)) => return diagnostic.into(),
+            None => {}
+        }
+        self.filter_refresh_diagnostics(offline::servers_not_seen().into())
+    }
+}
+
 #[async_trait]
 impl Provider for EtcdProvider {
     fn schema(&self) -> Schema {
@@ -149,6 +162,11 @@ impl Provider for EtcdProvider {
         *self.accepted_warnings.lock() = AcceptedWarnings::new(config.get(PROVIDER.accepted_warnings()));
         self.connections
             .configure_snapshot_stores(crate::config::provider::snapshot_stores(config, context.stop.clone()));
+        match offline::is_requested() {
+            Ok(false) => {}
+            Ok(true) => return self.configure_offline(context, config),
+            Err(refusal) => return refusal.into(),
+        }
         let Some(ssh) = decode_ssh_config(config) else {
             // The SSH settings are known only after apply. A block that needs a server earlier reports that itself.
             return Diagnostics::new();
@@ -178,6 +196,10 @@ impl Provider for EtcdProvider {
 
     fn reason_to_defer(&self) -> Option<Deferral> {
         self.connections.deferral_if_not_configured()
+    }
+
+    fn refuse_import(&self) -> Option<Diagnostic> {
+        self.connections.is_offline().then(|| offline::server_needed("An import"))
     }
 
     fn on_new_terraform_run(&self) {

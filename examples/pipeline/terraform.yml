@@ -1,20 +1,23 @@
-# Copy this file to .github/workflows/. A push saves a plan. When you have read it, start the workflow by hand with that run's ID, to apply it.
+# Copy this file to .github/workflows/. A pull request gets an offline plan, and a push to main saves a plan. When you have read that, start the workflow by
+# hand with that run's ID, to apply it.
 #
 # Nothing applies by itself: on GitHub Free, Pro and Team, a private repository has no required reviewers, so each push would apply unreviewed.
 #
 # The repository needs:
-# - a remote backend with locking, and its credentials in both jobs;
-# - the file known_hosts, and a registry or mirror that gives both jobs the same build of the provider;
+# - a remote backend with locking, and its credentials in all jobs. The job `review` only has to read the state;
+# - the file known_hosts, and a registry or mirror that gives all jobs the same build of the provider;
 # - the file .terraform.lock.hcl, with the runners' platform, or else `-lockfile=readonly` fails. On a Mac, run:
 #     terraform providers lock -platform=linux_amd64 -platform=darwin_arm64
-# - the environments "plan" and "production". Where GitHub offers it, limit both to the branch main;
-# - the secrets SSH_PRIVATE_KEY and PLAN_PASSPHRASE (from `openssl rand -base64 32`), for the repository or the same in both environments;
+# - the environments "plan" and "production", both limited to the branch main;
+# - the secrets SSH_PRIVATE_KEY, S3_SECRET_KEY (for `snapshots.s3`) and PLAN_PASSPHRASE (from `openssl rand -base64 32`), the same in both environments. Don't
+#   make them secrets of the repository, because a pull request can edit this file and read those;
 # - runners that reach the servers by SSH.
 #
 # After a failed apply, start the workflow without an ID, for a new plan. "Re-run failed jobs" would use the old plan.
 name: Terraform
 
 on:
+  pull_request:
   push:
     branches: [main]
   workflow_dispatch:
@@ -22,24 +25,49 @@ on:
       plan_run:
         description: The ID of the run whose plan to apply. Leave it empty to plan.
         type: string
+      variables:
+        description: For a plan, values for -var, such as `old_token=abc restore=true`.
+        type: string
+      replace:
+        description: For a plan, addresses for -replace, separated by spaces.
+        type: string
+      allow_unreachable:
+        description: Sets ETCD_ALLOW_UNREACHABLE. Choose it for the plan, and again for its apply.
+        type: boolean
 
 permissions:
   contents: read
 
-# A canceled job may kill Terraform before it has saved the state.
+# A canceled job may kill Terraform before it has saved the state. Pull requests have groups of their own, since a new run replaces the one that waits.
 concurrency:
-  group: terraform
-  cancel-in-progress: false
+  group: ${{ github.event_name == 'pull_request' && format('terraform-review-{0}', github.ref) || 'terraform' }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 env:
   TERRAFORM_VERSION: "1.15.0"
   TF_IN_AUTOMATION: "true"
   TF_INPUT: "false"
   ETCD_SSH_KNOWN_HOSTS_FILE: ${{ github.workspace }}/known_hosts
+  ETCD_ALLOW_UNREACHABLE: ${{ inputs.allow_unreachable == true }}
 
 jobs:
+  review:
+    if: github.event_name == 'pull_request'
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v7
+      - uses: hashicorp/setup-terraform@v4
+        with:
+          terraform_version: ${{ env.TERRAFORM_VERSION }}
+          terraform_wrapper: false
+      - run: terraform init -lockfile=readonly
+      - run: terraform plan -lock=false
+        env:
+          ETCD_OFFLINE: "true"
+          TF_VAR_s3_secret_key: unused
+
   plan:
-    if: inputs.plan_run == ''
+    if: github.event_name != 'pull_request' && inputs.plan_run == ''
     runs-on: ubuntu-latest
     environment: plan
     steps:
@@ -49,9 +77,15 @@ jobs:
           terraform_version: ${{ env.TERRAFORM_VERSION }}
           terraform_wrapper: false
       - run: terraform init -lockfile=readonly
-      - run: terraform plan -out=tfplan
+      - run: |
+          read -ra variables <<<"$VARIABLES"
+          read -ra addresses <<<"$REPLACE"
+          terraform plan -out=tfplan "${variables[@]/#/-var=}" "${addresses[@]/#/-replace=}"
         env:
+          VARIABLES: ${{ inputs.variables }}
+          REPLACE: ${{ inputs.replace }}
           ETCD_SSH_PRIVATE_KEY: ${{ secrets.SSH_PRIVATE_KEY }}
+          TF_VAR_s3_secret_key: ${{ secrets.S3_SECRET_KEY }}
       - run: git rev-parse HEAD >tfplan.commit && tar -cf tfplan.tar tfplan tfplan.commit
       # The plan has the CAs' private keys, and every reader of the repository can download an artifact.
       - run: gpg --batch --passphrase-fd 0 --output tfplan.gpg --symmetric tfplan.tar <<<"${PLAN_PASSPHRASE:?}"
@@ -102,3 +136,4 @@ jobs:
       - run: terraform apply tfplan
         env:
           ETCD_SSH_PRIVATE_KEY: ${{ secrets.SSH_PRIVATE_KEY }}
+          TF_VAR_s3_secret_key: ${{ secrets.S3_SECRET_KEY }}

@@ -7,10 +7,12 @@
 //! * [`shell_fragments`]: shell functions for a cluster's files on a server.
 //! * [`newest_terraform_objects`]: which Terraform object was created last in this process.
 //! * [`run_notes`], [`terraform_command`]: what the other processes of this run plan, and Terraform's command line.
+//! * `offline`: plans that connect to no server.
 //! * `run_phase`: whether a call is part of a plan, an apply or a destroy.
 
 pub mod members;
 pub mod newest_terraform_objects;
+pub(crate) mod offline;
 pub(crate) mod programs;
 pub mod repeated_plans;
 pub mod run_notes;

@@ -18,6 +18,7 @@ pub(super) struct TerraformCommand {
     has_replace_option_for_cluster: bool,
     has_replace_option_for_client_certificate: bool,
     has_target_option: bool,
+    is_unsaved_plan: bool,
 }
 
 /// The command line of the parent Terraform process. `None` if the operating system does not reveal it.
@@ -60,6 +61,8 @@ impl TerraformCommand {
             has_target_option: ["target", "target-file", "exclude", "exclude-file"]
                 .into_iter()
                 .any(|name| switch(name).is_some()),
+            is_unsaved_plan: given().find(|argument| !argument.starts_with('-')) == Some("plan")
+                && switch("out").is_none(),
         }
     }
 }
@@ -105,6 +108,11 @@ pub(crate) fn has_one_plan_per_process() -> bool {
     PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.has_one_plan_per_process)
 }
 
+/// Whether Terraform's command is known to be a plan that nobody can apply.
+pub(crate) fn is_unsaved_plan() -> bool {
+    PARENT_TERRAFORM_COMMAND.is_some_and(|command| command.is_unsaved_plan)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,6 +136,19 @@ mod tests {
             assert_eq!((command.is_destroy, command.has_one_plan_per_process), (destroys, !destroys), "{line}");
         }
         assert!(!parse("terraform test", ("", "")).has_one_plan_per_process);
+    }
+
+    #[test]
+    fn only_a_plan_without_out_is_unsaved() {
+        for line in ["terraform plan", "tofu -chdir=live plan -destroy -lock=false"] {
+            assert!(parse(line, ("", "")).is_unsaved_plan, "{line}");
+        }
+        for line in
+            ["plan -out x", "plan --out=x", "apply plan", "destroy", "test", "import etcd_key.a plan", "refresh"]
+        {
+            assert!(!parse(&format!("terraform {line}"), ("", "")).is_unsaved_plan, "{line}");
+        }
+        assert!(!parse("terraform plan", ("TF_CLI_ARGS_plan", "-out=x")).is_unsaved_plan);
     }
 
     #[test]

@@ -331,6 +331,11 @@ pub trait Provider: Send + Sync {
         None
     }
 
+    /// Returns an error if nothing can be imported in this run.
+    fn refuse_import(&self) -> Option<Diagnostic> {
+        None
+    }
+
     /// Called when a plan begins after this process has applied changes. Terraform does not announce this, and uses one
     /// process for several runs if a test (`terraform test`) configures the provider.
     fn on_new_terraform_run(&self) {}

@@ -17,6 +17,7 @@ use crate::config::schema::access::AUTH;
 use crate::config::schema::cluster::ClusterModel;
 use crate::core::access::{AccessRefusal, KeyRange};
 use crate::etcd::api::keys::KeyListing;
+use crate::fleet::offline;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, DataSource, DataSourceResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -125,6 +126,7 @@ impl DataSource for KeysDataSource {
     async fn read(&self, _context: &Context, config: Value) -> DataSourceResponse {
         let mut diagnostics = Diagnostics::new();
         topology_of_cluster_argument(&config, KEYS.cluster(), &mut diagnostics);
+        diagnostics.extend(self.connections.is_offline().then(|| offline::server_needed("etcd_keys")));
         if diagnostics.has_errors() {
             return DataSourceResponse { state: config, diagnostics };
         }

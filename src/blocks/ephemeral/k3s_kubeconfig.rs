@@ -9,6 +9,7 @@ use crate::backend::k3s::server::install::read_kubeconfig;
 use crate::config::declare::attributes;
 use crate::config::model::k3s::{K3sClusterModel, KUBERNETES_API_PORT};
 use crate::config::schema::k3s::K3S_CLUSTER;
+use crate::fleet::offline;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{Context, Deferral, EphemeralResource, OpenResponse};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
@@ -61,6 +62,9 @@ impl EphemeralK3sKubeconfig {
             return Err(read_error(detail.to_owned()).with_default_code(Some("kubeconfig-missing")));
         }
 
+        if self.connections.is_offline() {
+            return Err(offline::server_needed("etcd_k3s_kubeconfig"));
+        }
         let host = self
             .connections
             .connect(server, KUBECONFIG_CONNECT_TIMEOUT)

@@ -42,7 +42,7 @@ pub async fn refresh_response(
     }
 }
 
-/// Says why etcd could not be read. `None` during a rollback, or if another block has already reported the cause.
+/// Says why etcd could not be read. `None` during a rollback, offline, or if another block has already reported the cause.
 async fn failed_refresh_diagnostic(
     connections: &Connections,
     resource_description: &str,
@@ -52,7 +52,7 @@ async fn failed_refresh_diagnostic(
     let session = connections.cluster_session(state.known(AUTH.cluster().token()).unwrap_or_default());
     let is_first_report = |topic| session.once_per_run.mark_reported_if_first_in_run(topic);
     match error {
-        AccessError::NoQuorum(_) if session.cluster_observations.is_rolling_back() => None,
+        AccessError::NoQuorum(_) if session.cluster_observations.is_rolling_back() || connections.is_offline() => None,
         // The members' refreshes report the same.
         AccessError::RootCertificateExpired if !is_first_report("expired") => None,
         AccessError::NoQuorum(why) => {

@@ -56,6 +56,8 @@ pub struct Connections {
     configured_state: RwLock<Option<Arc<ConfiguredProviderState>>>,
     /// Whether the warning was already given that the provider's configuration is not known yet.
     has_warned_of_unknown_config: AtomicBool,
+    /// Whether this process serves an offline plan, and must not connect to any server.
+    is_offline: AtomicBool,
     /// The shared state of each cluster, by its token. The plan of a new k3s cluster has no token, and uses its name
     /// and addresses.
     shared_state_by_cluster_token: Mutex<HashMap<String, ClusterSharedState>>,
@@ -115,6 +117,8 @@ pub enum ConnectionError {
          (`-target`)"
     )]
     ProviderNotConfigured,
+    #[error("with ETCD_OFFLINE=true, the plan connects to no server")]
+    Offline,
     /// The SSH configuration is invalid.
     #[error(transparent)]
     InvalidSshConfig(#[from] SshConfigError),
@@ -146,6 +150,14 @@ impl Connections {
         };
         self.shared_state_by_cluster_token.lock().clear();
         *self.configured_state.write() = Some(Arc::new(configured));
+    }
+
+    pub(crate) fn go_offline(&self) {
+        self.is_offline.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_offline(&self) -> bool {
+        self.is_offline.load(Ordering::Relaxed)
     }
 
     /// Sets the snapshot stores from the provider's configuration. That part may be known before the SSH settings are.
@@ -256,7 +268,7 @@ impl Connections {
         token: &ClusterToken,
         trusted_cas: Option<String>,
     ) -> Result<Arc<SharedEtcdConnection>, ConnectionError> {
-        self.configured_state()?;
+        self.online_state()?;
         Ok(self.with_cluster_shared_state(token, |cluster| {
             Arc::clone(cluster.etcd_connections_by_trusted_cas.entry(trusted_cas).or_default())
         }))
@@ -270,6 +282,16 @@ impl Connections {
 
     fn configured_state(&self) -> Result<Arc<ConfiguredProviderState>, ConnectionError> {
         self.configured_state.read().clone().ok_or(ConnectionError::ProviderNotConfigured)
+    }
+
+    /// The state for anything that connects to a server, or waits for one.
+    fn online_state(&self) -> Result<Arc<ConfiguredProviderState>, ConnectionError> {
+        if self.is_offline() { Err(ConnectionError::Offline) } else { self.configured_state() }
+    }
+
+    /// Whether a connection is attempted at all, so that a failure says something about the server.
+    pub(crate) fn tries_to_connect(&self) -> bool {
+        self.online_state().is_ok()
     }
 
     /// Connects to the server, or reuses its connection. Scripts on the returned host may take what is left of
@@ -293,7 +315,7 @@ impl Connections {
         time_limit: Duration,
         mode: ConnectMode,
     ) -> Result<Host, ConnectionError> {
-        let configured = self.configured_state()?;
+        let configured = self.online_state()?;
         let deadline = Instant::now() + time_limit;
         let ssh_settings = server.ssh.clone().unwrap_or_default();
         let pins = HostKeysPinnedInState {
@@ -377,7 +399,7 @@ impl Connections {
     ///
     /// [`ConnectionError::Interrupted`].
     pub async fn sleep_unless_stopped(&self, time: Duration) -> Result<(), ConnectionError> {
-        let configured = self.configured_state()?;
+        let configured = self.online_state()?;
         tokio::select! {
             () = tokio::time::sleep(time) => Ok(()),
             () = configured.stop_token.cancelled() => Err(ConnectionError::Interrupted),

@@ -59,7 +59,9 @@ impl<'a> UnobservedServer<'a> {
     /// configuration of the provider is an error, once for each run.
     pub fn report_connection_error(self, error: &ConnectionError) -> Diagnostics {
         run_notes::append_note(&RunNoteSubject::UnreachedServer(self.name.to_owned()), RunNoteEvent::Done);
-        if self.server.is_some_and(|server| !self.connections.is_first_report_of_unreachable(server)) {
+        if self.connections.is_offline()
+            || self.server.is_some_and(|server| !self.connections.is_first_report_of_unreachable(server))
+        {
             return Diagnostics::new();
         }
         if let ConnectionError::InvalidSshConfig(error) = error {
@@ -135,7 +137,7 @@ pub fn access_denied_errors(
 }
 
 /// An error if none of a cluster's servers could be observed; `errors` has those that could not. It is no error with
-/// `allow_unreachable`, or while the provider's configuration is not known.
+/// `allow_unreachable`, offline, or while the provider's configuration is not known.
 pub fn refuse_if_all_unreachable(
     connections: &Connections,
     cluster: &str,
@@ -144,7 +146,7 @@ pub fn refuse_if_all_unreachable(
 ) -> Option<Diagnostic> {
     let all_failed =
         !servers.is_empty() && servers.keys().all(|name| connect_errors_by_server.contains_key(name.as_str()));
-    (all_failed && connections.deferral_if_not_configured().is_none() && !connections.allows_unreachable())
+    (all_failed && connections.tries_to_connect() && !connections.allows_unreachable())
         .then(|| refusals::cluster_unreached(cluster, connect_errors_by_server))
 }
 

@@ -256,6 +256,9 @@ impl Service {
         if let Some(deferred) = encode_deferral(request.client_capabilities.as_ref(), self.provider.reason_to_defer()) {
             return Ok(import_resource_state::Response { deferred: Some(deferred), ..Default::default() });
         }
+        if let Some(refusal) = self.provider.refuse_import() {
+            return Err(refusal.into());
+        }
 
         let identity = request.identity.and_then(|data| data.identity_data);
         let identity = decode_optional(identity.as_ref(), &entry.identity_type)

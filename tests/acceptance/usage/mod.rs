@@ -9,6 +9,7 @@ mod installing;
 pub(crate) mod kubernetes;
 mod mocks;
 pub(crate) mod modules;
+mod offline;
 mod optional_values;
 pub(crate) mod patroni;
 pub(crate) mod pipelines;

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use crate::harness::user::stdout_of;
 
 const TERRAFORM_FUNCTION: &str =
-    "terraform() { case $1 in plan) echo 'the saved plan' >tfplan ;; apply) cp tfplan ../applied ;; esac; }";
+    "terraform() { case $1 in plan) printf '%s\\n' \"$@\" >tfplan ;; apply) cp tfplan ../applied ;; esac; }";
 
 /// The `run` steps of a job, as one script.
 fn job_script(job: &str) -> String {
@@ -27,7 +27,7 @@ fn job_script(job: &str) -> String {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_pipeline_applies_only_a_plan_of_the_newest_commit() -> Result<()> {
     let workflow = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/pipeline/terraform.yml"))?;
-    let (_, jobs) = workflow.split_once("\njobs:\n").context("no jobs")?;
+    let (_, jobs) = workflow.split_once("\n  plan:\n").context("no plan job")?;
     let (plan_job, apply_job) = jobs.split_once("\n  apply:\n").context("no apply job")?;
     let home = tempfile::tempdir()?;
     let shell = |lines: &str| {
@@ -56,9 +56,12 @@ fn the_pipeline_applies_only_a_plan_of_the_newest_commit() -> Result<()> {
     // A job that was queued before the revert checks out the plan's own commit.
     assert_refused_at("main~")?;
 
-    run(&plan)?;
+    run(&format!("VARIABLES='a=1 b=$(id)' REPLACE='etcd_server.this[\"a1\"]'\n{plan}"))?;
     assert_refused_at("main~")?;
     run(&apply_at("main"))?;
-    ensure!(run("cat applied")?.trim() == "the saved plan");
+    assert_eq!(
+        run("cat applied")?.trim(),
+        "plan\n-out=tfplan\n-var=a=1\n-var=b=$(id)\n-replace=etcd_server.this[\"a1\"]"
+    );
     Ok(())
 }

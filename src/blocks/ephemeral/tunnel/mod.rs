@@ -76,6 +76,7 @@ impl EphemeralTunnel {
         };
 
         let timeout = timeouts::parse_timeout_or_default(&config, TUNNEL.timeout(), DEFAULT_TIMEOUT)?;
+        let timeout = if self.connections.is_offline() { Duration::ZERO } else { timeout };
         let ca_pem =
             cluster.certificate_authorities.as_ref().map(|cas| cas.client.trusted_certificates_pem().to_owned());
         let forwarder = Arc::new(Forwarder::new(Arc::clone(&self.connections), cluster, topology, timeout));

@@ -102,7 +102,9 @@ impl ClusterResource {
             diagnostics.append(data_warnings);
         }
 
-        ca_rotation_progress::advance_ca_rotation_if_step_done(&self.connections, cluster, &mut state).await;
+        diagnostics.extend(
+            ca_rotation_progress::advance_ca_rotation_if_step_done(&self.connections, cluster, &mut state).await,
+        );
         (state, diagnostics)
     }
 

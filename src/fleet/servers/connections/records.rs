@@ -14,7 +14,7 @@ impl Connections {
     /// Probes the SSH port of the first hop to a server, which is its bastion if it has one. Returns that address if it
     /// accepts no connection in time. Nothing is sent there.
     pub async fn first_hop_address_if_port_closed(&self, server: &ServerModel, time_limit: Duration) -> Option<String> {
-        let target = self.ssh_target(server)?;
+        let target = self.ssh_target(server).filter(|_| self.tries_to_connect())?;
         let first_hop = std::iter::successors(Some(&target), |target| target.bastion.as_deref()).last()?;
         let is_open = first_hop.proxy_command.is_some() || first_hop.accepts_tcp_connections(time_limit).await;
         self.with_connection_record(server, |record| record.ssh_port_is_open = is_open);
