@@ -7,8 +7,8 @@ locals {
     b1 = { network = "B", private = "10.0.0.11", public = "203.0.113.21" }
   }
   clusters = {
-    main   = { client_port = 2379, peer_port = 2380 }
-    events = { client_port = 2479, peer_port = 2480 }
+    main   = { client_port = 2379, peer_port = 2380, metrics_port = 2381 }
+    second = { client_port = 2479, peer_port = 2480, metrics_port = 2481 }
   }
   members = {
     for pair in setproduct(keys(local.clusters), keys(local.machines)) : join("/", pair) => { cluster = pair[0], machine = pair[1] }
@@ -37,4 +37,5 @@ resource "etcd_member" "this" {
   cluster  = etcd_cluster.this[each.value.cluster]
   server   = each.value.machine
   version  = "3.6.16"
+  metrics  = { port = local.clusters[each.value.cluster].metrics_port }
 }

@@ -1,3 +1,8 @@
+output "ca" {
+  description = "The CA certificate that clients must trust, in PEM."
+  value       = etcd_client_certificate.this.ca_pem
+}
+
 output "client" {
   description = "The CA certificate, a client certificate and its private key, in PEM: `ca`, `certificate` and `private_key`."
   sensitive   = true

@@ -184,7 +184,8 @@ fn the_example_of_two_clusters_on_the_same_servers_works() -> Result<()> {
     let both = Configuration::new(&lab, &[], ETCD_VERSION)?.only_servers().render() + &example;
     terraform.converge(&both)?;
     ensure!(run_on(&lab, "b1", "pgrep -cx etcd")?.trim() == "2");
-    terraform.converge(&both.replace("    events = {", "#"))?;
+    ensure!(run_on(&lab, "b1", "ss -Hltn 'sport = :2381 or sport = :2481' | wc -l")?.trim() == "2");
+    terraform.converge(&both.replace("    second = {", "#"))?;
     assert_one_cluster(&lab, &lab.hosts())?;
     terraform.destroy()?;
     assert_no_leftovers(&lab)
