@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::login::algorithms::AlgorithmMismatch;
 use super::login::known_hosts::HostKey;
+use super::login::target::HostKeyConfigLocation;
 use super::platform::{OUT_OF_FILES_ADVICE, is_out_of_files};
 
 /// `ssh-keygen -lf` takes one file, and a server usually has three host keys.
@@ -89,8 +90,8 @@ pub enum ConnectError {
         /// The server's SSH destination, as `user@host:port`.
         server: String,
         /// The server's name in known_hosts files.
-        known_hosts_name: String,
-        config_location: &'static str,
+        known_hosts_name: Box<str>,
+        config_location: HostKeyConfigLocation,
         presented_key: Box<HostKey>,
         /// The known_hosts lines about the server that can't be used, each with the reason.
         unusable_known_hosts_lines: Vec<String>,
@@ -107,8 +108,8 @@ pub enum ConnectError {
         /// The known_hosts files and lines that name the CAs.
         known_hosts_ca_locations: String,
         /// What is wrong with the server's host certificate.
-        reason: String,
-        config_location: &'static str,
+        reason: Box<str>,
+        config_location: HostKeyConfigLocation,
         presented_key: Box<HostKey>,
     },
     /// The server presented a different host key than the known one. This error is never retried.

@@ -173,8 +173,8 @@ fn verify_host_key(
     let presented_key = Box::new(key.clone());
     let unknown = |unusable_known_hosts_lines| ConnectError::HostKeyUnknown {
         server: target.to_string(),
-        known_hosts_name: target.known_hosts_name(),
-        config_location: target.host_key_config_location.attribute_text(),
+        known_hosts_name: target.known_hosts_name().into(),
+        config_location: target.host_key_config_location,
         presented_key: Box::new(key.clone()),
         unusable_known_hosts_lines,
     };
@@ -245,8 +245,8 @@ fn verify_host_key_with_cas(
     Err(ConnectError::HostKeyNotCertified {
         server: target.to_string(),
         known_hosts_ca_locations: lines.join(", "),
-        reason,
-        config_location: target.host_key_config_location.attribute_text(),
+        reason: reason.into(),
+        config_location: target.host_key_config_location,
         presented_key: Box::new(key.clone()),
     })
 }

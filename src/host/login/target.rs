@@ -44,13 +44,13 @@ pub struct HostKeyConfigLocation {
     pub user_named_known_hosts_file: bool,
 }
 
-impl HostKeyConfigLocation {
-    /// The attribute into which the user writes `host_key`.
-    pub(crate) fn attribute_text(self) -> &'static str {
-        match self.is_bastion_key {
+/// The attribute into which the user writes `host_key`.
+impl fmt::Display for HostKeyConfigLocation {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self.is_bastion_key {
             true => "`ssh.bastion` of the provider, or of each server that names this bastion itself",
             false => "this server's `ssh`",
-        }
+        })
     }
 }
 

@@ -37,7 +37,6 @@ pub(super) enum ExpectedKeySource<'a> {
 /// so Terraform does not wrap them and they can be copied.
 pub(super) fn advice(target: &SshTarget, expected: ExpectedKeySource<'_>, new_key: &HostKey) -> String {
     let origin = target.host_key_config_location;
-    let config_location = origin.attribute_text();
     let attribute = format!("\n\n  host_key = \"{}\"\n\n", new_key.to_openssh_line());
     match expected {
         ExpectedKeySource::PresentedEarlierInRun => {
@@ -51,7 +50,7 @@ pub(super) fn advice(target: &SshTarget, expected: ExpectedKeySource<'_>, new_ke
         }
         ExpectedKeySource::Pinned if !origin.is_pinned_in_state => {
             format!(
-                "If the fingerprints are equal, replace the old key in {config_location}:{attribute}Then run `terraform apply`"
+                "If the fingerprints are equal, replace the old key in {origin}:{attribute}Then run `terraform apply`"
             )
         }
         ExpectedKeySource::Pinned => {
@@ -70,7 +69,7 @@ pub(super) fn advice(target: &SshTarget, expected: ExpectedKeySource<'_>, new_ke
                  Replacing an etcd_server deletes nothing on a machine. If all \
                  servers of a cluster have new keys, first run the commands for known_hosts for each server. Then run one apply with a `-replace` \
                  for each server, and with ETCD_ALLOW_UNREACHABLE=true in the environment, since the refresh knows only the old keys.\n\nIf you \
-                 can't pass `-replace`, write the key into {config_location}:{attribute}Then run `terraform apply`"
+                 can't pass `-replace`, write the key into {origin}:{attribute}Then run `terraform apply`"
             )
         }
     }
