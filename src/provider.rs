@@ -127,7 +127,7 @@ impl EtcdProvider {
             Some(Err(diagnostic)) => return diagnostic.into(),
             None => {}
         }
-        self.filter_refresh_diagnostics(offline::servers_not_seen().into())
+        self.filter_refresh_diagnostics(offline::warnings::servers_not_seen().into())
     }
 }
 

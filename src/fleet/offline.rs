@@ -1,5 +1,7 @@
 //! `ETCD_OFFLINE`: a plan for review, which connects to no server.
 
+pub(crate) mod warnings;
+
 use super::terraform_command;
 use crate::plugin::diagnostics::Diagnostic;
 
@@ -27,16 +29,4 @@ pub(crate) fn server_needed(subject: &str) -> Diagnostic {
         "{subject} needs a server, and with ETCD_OFFLINE=true the plan connects to none. Plan without that variable."
     );
     Diagnostic::refusal("offline-server-needed", "This configuration can't be planned offline", detail)
-}
-
-pub(crate) fn servers_not_seen() -> Diagnostic {
-    let detail = "With ETCD_OFFLINE=true, the plan compares the configuration with the state alone. A plan without that variable may find drift, \
-                  or refuse a change.";
-    Diagnostic::warning("offline-plan", "This offline plan has seen no server", detail)
-}
-
-pub(crate) fn rotation_step_unknown(cluster: &str) -> Diagnostic {
-    let detail = "Only the servers show whether the last step of the CA rotation is complete. A plan without ETCD_OFFLINE may show the next one.";
-    let summary = format!("An offline plan can't tell the step of the CA rotation in the cluster {cluster}");
-    Diagnostic::warning("offline-rotation", summary, detail)
 }

@@ -21,7 +21,7 @@ pub(super) async fn advance_ca_rotation_if_step_done(
 ) -> Option<Diagnostic> {
     let phase = state.known(CLUSTER.rotation())?.to_owned();
     if connections.is_offline() {
-        return Some(offline::rotation_step_unknown(&cluster.name));
+        return Some(offline::warnings::rotation_step_unknown(&cluster.name));
     }
     let cas = from_value::<ClusterCas>(&state.get(CLUSTER.certificate_authorities()).unknown_as_null()).ok()?;
     let observations = certificates::observe_certificates(connections, cluster).await;
