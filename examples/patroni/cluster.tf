@@ -18,6 +18,9 @@ resource "etcd_server" "this" {
 resource "etcd_cluster" "main" {
   name    = "main"
   servers = etcd_server.this
+
+  # Patroni then follows changes of the servers by itself. If everything is in one network, use "private_addresses".
+  advertise_to_clients = "public_addresses"
 }
 
 resource "etcd_member" "this" {

@@ -22,8 +22,8 @@ output "etcd3" {
   description = "The section etcd3 of Patroni's configuration, by the network of the database server."
   value = { for network, urls in etcd_cluster.main.endpoints.by_network : network => {
     hosts = [for url in urls : trimprefix(url, "https://")]
-    # Otherwise Patroni changes to the members' names, which only the cluster's own servers know.
-    use_proxies = true
+    # Patroni can't follow a member list with names, which only the cluster's own servers know.
+    use_proxies = coalesce(etcd_cluster.main.advertise_to_clients, "names") == "names"
     protocol    = "https"
     cacert      = "${local.folder}/etcd-ca.crt"
     cert        = "${local.folder}/etcd.crt"

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Delay, Lab, LabSpec};
+use etcd_lab::{Delay, HostSpec, Lab, LabSpec};
 use serde_json::json;
 
 use crate::harness::configuration::Configuration;
@@ -159,54 +159,76 @@ fn check_patroni_failover(name: &str, [old, new]: [&str; 2], logs_in: bool) -> R
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn patroni_keeps_its_primary_while_all_etcd_servers_move() -> Result<()> {
-    let lab = LabSpec::standard(&lab_prefix("patroni-move")).only_hosts(&["a1", "a2", "b2", "c1"]).start()?;
+    const NEW_HOSTS: [&str; 3] = ["a2", "b2", "b3"];
+    let b3 = HostSpec::new("b3", "B", [10, 0, 0, 13]).one_to_one([203, 0, 113, 23]);
+    let lab = LabSpec::standard(&lab_prefix("patroni-move")).with_host(b3).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let etcd_on =
-        |hosts: &[&str]| terraform.write_config_and_init(&Configuration::new(&lab, hosts, "3.6.16")?.render());
+    let etcd_on = |hosts: &[&str]| {
+        anyhow::Ok(
+            Configuration::new(&lab, hosts, "3.7.3")?.with_cluster("advertise_to_clients", "\"public_addresses\""),
+        )
+    };
     let etcd3 = |host| anyhow::Ok(terraform.output_value("etcd3")?[lab.spec().site_of(host)?].take());
     terraform.write_file("patroni.tf", include_str!("../../../examples/patroni/patroni.tf"))?;
-    etcd_on(&["a1", "b2"])?;
+    terraform.write_config_and_init(&etcd_on(&MEMBER_HOSTS)?.render())?;
     terraform.apply()?;
     for (host, is_replica) in [("a2", "f"), ("b2", "t")] {
         install_patroni(&lab, &terraform, host, true)?;
         start_patroni(&lab, host, &etcd3(host)?)?;
         wait_for_sql_result(&lab, host, "select pg_is_in_recovery()", is_replica)?;
     }
+    let mut guide = PageSection::of_page("docs/guides/kubernetes-and-patroni.md", "Patroni")?;
+    run_on(&lab, "a2", &guide.next_block("shell")?)?;
     sql(&lab, "a2", "create table written (number int)")?;
     let started = sql(&lab, "a2", "select pg_postmaster_start_time()")?;
     let insert_until = |is_done: &dyn Fn() -> bool| {
         while !is_done() {
             sql(&lab, "a2", "insert into written values (1)").with_context(|| patroni_journal(&lab, "a2"))?;
-            std::thread::sleep(Duration::from_millis(200));
+            std::thread::sleep(Duration::from_secs(1));
         }
         anyhow::Ok(())
     };
+    let change = |cluster: Configuration| {
+        terraform.write_file("main.tf", &cluster.render())?;
+        std::thread::scope(|scope| {
+            let apply = terraform.start_in_background(&["apply", "-auto-approve"])?;
+            let apply = scope.spawn(|| apply.wait());
+            insert_until(&|| apply.is_finished())?;
+            apply.join().ok().context("the apply panicked")??.ok().map(drop)
+        })
+    };
 
-    etcd_on(&["a1", "a2", "b2", "c1"])?;
-    writes_during_apply(&lab, &terraform, "a2")?;
+    change(etcd_on(&[MEMBER_HOSTS, NEW_HOSTS].concat())?)?;
+    // That is the guide's wait. Patroni does not show when it has read the member list.
+    let grown = Instant::now();
+    insert_until(&|| grown.elapsed() > Duration::from_secs(300))?;
+    change(etcd_on(&NEW_HOSTS)?)?;
+    change(etcd_on(&NEW_HOSTS)?.with_member("config", "{ log-level = \"warn\" }"))?;
+
+    // `failsafe_mode` would keep the primary without etcd, so both have to prove that they still write there.
+    run_on(&lab, "b3", "etcdctl-main del --prefix /service/db/members/")?;
+    eventually("both Patronis register again", || {
+        Ok(run_on(&lab, "b3", "etcdctl-main get --prefix --keys-only /service/db/members/ | grep -c members || true")?
+            == "2")
+    })
+    .with_context(|| patroni_journal(&lab, "a2"))?;
+
     for host in ["a2", "b2"] {
         let mut settings: serde_json::Value = serde_json::from_str(&lab.read_file(host, "/etc/patroni/patroni.yml")?)?;
         settings["etcd3"] = etcd3(host)?;
         lab.write_file(host, "/etc/patroni/patroni.yml", settings.to_string().as_bytes())?;
     }
     std::thread::scope(|scope| {
-        let steps = scope.spawn(|| restart_as_in_the_guide(&lab));
+        let steps = scope.spawn(|| restart_as_in_the_guide(&lab, guide));
         insert_until(&|| steps.is_finished())?;
         steps.join().ok().context("the steps panicked")?
     })?;
-
-    etcd_on(&["a2", "c1"])?;
-    writes_during_apply(&lab, &terraform, "a2")?;
-    // Without etcd, the primary would be demoted before its lease of 30 s ends.
-    let moved = Instant::now();
-    insert_until(&|| moved.elapsed() > Duration::from_secs(35))?;
     ensure!(sql(&lab, "a2", "select pg_postmaster_start_time()")? == started);
     ensure!(sql(&lab, "b2", "select pg_is_in_recovery()")? == "t");
     Ok(())
 }
 
-fn restart_as_in_the_guide(lab: &Lab) -> Result<()> {
-    let mut guide = PageSection::of_page("docs/guides/kubernetes-and-patroni.md", "Patroni")?;
+fn restart_as_in_the_guide(lab: &Lab, mut guide: PageSection) -> Result<()> {
     let mut listing = String::new();
     for hosts in [&["a2"][..], &["b2", "a2"], &["a2"]] {
         let block = guide.next_block("shell")?;
