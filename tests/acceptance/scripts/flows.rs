@@ -170,7 +170,7 @@ impl Recording {
     /// the variations of a test send other scripts.
     pub(crate) fn compare(&self, lab: &Lab, flows: &[Flow]) -> Result<()> {
         // A provider of the release profile records nothing.
-        if std::env::var_os("ACCEPTANCE_PROVIDER").is_some() {
+        if std::env::var_os("ACCEPTANCE_PROVIDER").is_some() && sent(self.0.path())?.is_empty() {
             return Ok(());
         }
         super::every_variable_is_set(self.0.path())?;

@@ -112,7 +112,10 @@ impl Sent {
         for (name, part) in parts {
             text = text.replace(part.as_str(), &format!("# … {name}\n"));
             // In a file that a script writes.
-            text = text.replace(&part.replace('\'', "'\\''"), &format!("# … {name}\n"));
+            let quoted = part.replace('\'', "'\\''");
+            text = text.replace(&quoted, &format!("# … {name}\n"));
+            // The end of such a file has no newline.
+            text = text.replace(&format!("{}'", quoted.trim_end()), &format!("# … {name}\n'"));
         }
         let lines = text.split('\n').map(|line| match line.split_once("/founded-empty.$$.new 2") {
             Some((before, _)) => format!("{before}/founded-empty.$$.new <time> &&"),
