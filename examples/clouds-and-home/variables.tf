@@ -35,7 +35,7 @@ variable "home" {
 variable "etcd_version" {
   description = "The version of etcd."
   type        = string
-  default     = "3.6.16"
+  default     = "3.7.5"
 }
 
 variable "hetzner_server_type" {

@@ -69,7 +69,7 @@ resource "etcd_member" "this" {
 
   cluster = etcd_cluster.main
   server  = each.key
-  version = "3.6.16"
+  version = "3.7.5"
   snapshots = {
     schedule = "hourly"
     s3 = !var.snapshot_bucket ? null : {

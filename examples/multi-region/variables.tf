@@ -83,7 +83,7 @@ variable "known_hosts_file" {
 variable "etcd_version" {
   description = "The version of etcd, for clusters that have none of their own."
   type        = string
-  default     = "3.6.16"
+  default     = "3.7.5"
 }
 
 variable "etcd_binary" {

@@ -27,7 +27,7 @@ resource "etcd_member" "this" {
   for_each = etcd_server.this
   cluster  = etcd_cluster.main
   server   = each.key
-  version  = "3.6.16"
+  version  = "3.7.5"
 
   # Patroni speaks JSON over HTTP to etcd.
   config = { enable-grpc-gateway = "true" }

@@ -36,5 +36,5 @@ resource "etcd_member" "this" {
   for_each = etcd_server.this
   cluster  = etcd_cluster.main
   server   = each.key
-  version  = "3.7.3"
+  version  = "3.7.5"
 }

@@ -19,7 +19,7 @@ variable "known_hosts_file" {
 variable "etcd_version" {
   description = "The version of etcd."
   type        = string
-  default     = "3.6.16"
+  default     = "3.7.5"
 }
 
 variable "etcd_binary" {

@@ -36,6 +36,6 @@ resource "etcd_member" "this" {
   for_each = local.members
   cluster  = etcd_cluster.this[each.value.cluster]
   server   = each.value.machine
-  version  = "3.6.16"
+  version  = "3.7.5"
   metrics  = { port = local.clusters[each.value.cluster].metrics_port }
 }

@@ -32,9 +32,9 @@ macro_rules! minor_versions {
 
 minor_versions! {
     V3_4 { number: 4, first_secure: None, advised: 45, upgrades_from: None, can_downgrade: false }
-    V3_5 { number: 5, first_secure: Some(33), advised: 33, upgrades_from: None, can_downgrade: false }
-    V3_6 { number: 6, first_secure: Some(14), advised: 14, upgrades_from: Some(26), can_downgrade: true }
-    V3_7 { number: 7, first_secure: Some(1), advised: 1, upgrades_from: Some(11), can_downgrade: true }
+    V3_5 { number: 5, first_secure: Some(33), advised: 37, upgrades_from: None, can_downgrade: false }
+    V3_6 { number: 6, first_secure: Some(14), advised: 18, upgrades_from: Some(26), can_downgrade: true }
+    V3_7 { number: 7, first_secure: Some(1), advised: 5, upgrades_from: Some(11), can_downgrade: true }
 }
 
 impl MinorVersion {
@@ -81,7 +81,7 @@ pub enum VersionError {
 
 /// A release to use, if possible of the minor version that `text` mentions.
 fn advised_version(text: &str) -> String {
-    let minor = MinorVersion::all().find(|minor| text.contains(&minor.to_string())).unwrap_or(MinorVersion::V3_6);
+    let minor = MinorVersion::all().find(|minor| text.contains(&minor.to_string())).unwrap_or(MinorVersion::NEWEST);
     format!("{minor}.{}", minor.facts().advised)
 }
 

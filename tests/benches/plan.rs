@@ -109,7 +109,7 @@ resource "etcd_member" "this" {
   for_each = etcd_server.this
   cluster  = etcd_cluster.this
   server   = each.key
-  version  = "3.6.16"
+  version  = "3.7.5"
 }
 "#;
 

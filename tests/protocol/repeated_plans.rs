@@ -102,7 +102,7 @@ async fn a_second_plan_is_no_second_block() {
 
 #[tokio::test]
 async fn a_second_plan_repeats_the_warnings_of_the_first() {
-    let plans = plan_each("etcd_member", member(), ("version", "3.7.3".into()), &["0a", "0a", "0b"]).await;
+    let plans = plan_each("etcd_member", member(), ("version", "3.7.5".into()), &["0a", "0a", "0b"]).await;
     let warns: Vec<bool> = plans.iter().map(|summaries| summaries.contains("converts its data")).collect();
     assert_eq!(warns, [true, true, false], "{plans:?}");
 }

@@ -10,7 +10,7 @@ variable "servers" {
 variable "etcd_version" {
   description = "The version of etcd."
   type        = string
-  default     = "3.6.16"
+  default     = "3.7.5"
 }
 
 resource "etcd_server" "this" {

@@ -24,7 +24,7 @@ resource "etcd_member" "this" {
   for_each = etcd_server.this
   cluster  = etcd_cluster.main
   server   = each.key
-  version  = "3.7.3"
+  version  = "3.7.5"
 }
 
 # The URLs for clients outside the cluster's networks.

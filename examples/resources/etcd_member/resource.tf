@@ -7,7 +7,7 @@ resource "etcd_member" "this" {
   for_each = etcd_server.this
   cluster  = etcd_cluster.main
   server   = each.key
-  version  = "3.7.3"
+  version  = "3.7.5"
 
   config = {
     "quota-backend-bytes"       = "8589934592"

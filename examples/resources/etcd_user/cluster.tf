@@ -24,5 +24,5 @@ resource "etcd_member" "this" {
   for_each = etcd_server.this
   cluster  = etcd_cluster.main
   server   = each.key
-  version  = "3.6.16"
+  version  = "3.7.5"
 }

@@ -34,7 +34,7 @@ attributes! {
         pub cluster: ClusterModel [required, nested(cluster_argument_attributes())],
         /// The server that the member runs on: a key of the cluster's `servers`.
         pub server: String [required, requires_replace],
-        /// The version of etcd, such as `3.6.16`.
+        /// The version of etcd, such as `3.7.5`.
         pub version: String [required],
         /// Whether an older minor `version` may downgrade the whole cluster, from 3.6 to 3.5 or from 3.7 to 3.6.
         /// Default: false.

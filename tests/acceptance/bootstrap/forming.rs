@@ -101,14 +101,14 @@ fn three_servers_on_etcd_3_6_form_a_cluster() -> Result<()> {
 fn five_servers_on_etcd_3_7_form_a_cluster() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("form-37")).hairpin(Hairpin::Dropped).start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
-    check_bootstrap_and_destroy(&lab, &FIVE_HOSTS, "1.15", &Configuration::new(&lab, &FIVE_HOSTS, "3.7.3")?)
+    check_bootstrap_and_destroy(&lab, &FIVE_HOSTS, "1.15", &Configuration::new(&lab, &FIVE_HOSTS, "3.7.5")?)
 }
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn five_servers_form_twice_on_etcd_3_7() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("form-37-twice")).hairpin(Hairpin::Dropped);
-    check_bootstrap_with_both_terraforms(lab, &FIVE_HOSTS, "3.7.3", ["1.15", "1.11"])
+    check_bootstrap_with_both_terraforms(lab, &FIVE_HOSTS, "3.7.5", ["1.15", "1.11"])
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn members_join_an_idle_cluster_by_its_database() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("idle-join")).only_hosts(&hosts).start()?;
     let configuration = |hosts: &[&str]| {
-        let plain = Configuration::new(&lab, hosts, "3.7.3")?.with_cluster("tls", "{ enabled = false }");
+        let plain = Configuration::new(&lab, hosts, "3.7.5")?.with_cluster("tls", "{ enabled = false }");
         let plain = plain.with_member("timeouts", r#"{ create = "90s" }"#);
         anyhow::Ok(plain.with_member("config", "{ enable-grpc-gateway = true }"))
     };

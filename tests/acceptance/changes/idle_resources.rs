@@ -82,7 +82,7 @@ fn check_plans(name: &str, cli: &str) -> Result<()> {
     terraform.converge(&text(of(&three)?))?;
 
     assert_types(&text(of(&three)?.with_member("config", "{ snapshot-count = 20000 }")), "change config", &["member"])?;
-    assert_types(&text(of(&three)?.with_member("version", hcl_string("3.7.3"))), "upgrade", &["member"])?;
+    assert_types(&text(of(&three)?.with_member("version", hcl_string("3.7.5"))), "upgrade", &["member"])?;
     assert_types(&text(of(&four)?), "add a server", &of_servers)?;
     let unrefreshed = terraform.run_with_codes("plan", &["-refresh=false"])?.expect_success()?;
     ensure!(!unrefreshed.output.stdout.contains("# etcd_key."), "{unrefreshed}");

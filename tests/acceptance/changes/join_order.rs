@@ -48,14 +48,14 @@ fn a_dead_server_is_swapped_after_half_an_upgrade() -> Result<()> {
     let mut fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, "3.6.16")?;
     let terraform = &fixture.terraform;
     run_etcdctl(&lab, "a1", "put kept before")?;
-    terraform.write_file("main.tf", &Configuration::new(&lab, &THREE_HOSTS, "3.7.3")?.render())?;
+    terraform.write_file("main.tf", &Configuration::new(&lab, &THREE_HOSTS, "3.7.5")?.render())?;
     terraform.run_with_codes("apply", &[r#"-target=etcd_member.this["a1"]"#])?.expect_success()?;
     lab.power_off("c1")?;
 
     fixture.member_hosts = vec!["a1", "b1", "b2"];
     terraform.write_file("main.tf", &Configuration::new(&lab, &fixture.member_hosts, "3.6.16")?.render())?;
     terraform.run_with_codes("plan", &[])?.expect_success()?;
-    terraform.write_file("main.tf", &Configuration::new(&lab, &fixture.member_hosts, "3.7.3")?.render())?;
+    terraform.write_file("main.tf", &Configuration::new(&lab, &fixture.member_hosts, "3.7.5")?.render())?;
     terraform.apply()?;
     fixture.assert_healthy()?;
     assert_has_test_key(&lab, "b2")

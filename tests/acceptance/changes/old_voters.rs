@@ -150,7 +150,7 @@ fn a_wrong_member_holds_restarts_until_it_is_replaced() -> Result<()> {
 fn an_upgrade_heals_a_wrong_member() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("voters-heal")).only_hosts(&FOUR_HOSTS).start()?;
     let terraform = cluster_with_wrong_member(&lab)?;
-    terraform.write_file("main.tf", &Configuration::new(&lab, &THREE_HOSTS, "3.7.3")?.render())?;
+    terraform.write_file("main.tf", &Configuration::new(&lab, &THREE_HOSTS, "3.7.5")?.render())?;
     terraform.apply()?;
     expect_no_warning_about_voters(terraform.run_with_codes("plan", &["-detailed-exitcode"])?)?;
     assert_voters_outlast_restarts(&lab, &THREE_HOSTS)

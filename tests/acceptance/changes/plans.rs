@@ -167,7 +167,7 @@ fn check_hidden_values_survive(name: &str, version: &str, hosts: &[&str]) -> Res
     let same = other.clone().with_member("version", hcl_string("v3.6.16"));
     terraform.write_file("main.tf", &text(&same))?;
     assert_empty_plan(&terraform, &[])?;
-    let next = other.clone().with_member("version", hcl_string("3.7.3"));
+    let next = other.clone().with_member("version", hcl_string("3.7.5"));
     terraform.write_file("main.tf", &text(&next))?;
     let plan = terraform.run(&["plan", "-input=false", "-no-color"])?.ok()?;
     let warnings = plan.matches("converts its data from etcd 3.6 to 3.7").count();

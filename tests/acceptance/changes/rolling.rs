@@ -87,7 +87,7 @@ fn check_minor_upgrades(name: &str, hosts: &[&'static str], one_way_ms: f64) -> 
     lab.set_all_link_delays(Delay::ms(one_way_ms))?;
     let mut fixture = ClusterFixture::bootstrap_with_version(&lab, hosts, "3.5.30")?;
     // Two minor versions at once are refused in the plan already.
-    let skip = Configuration::new(&lab, hosts, "3.7.3")?;
+    let skip = Configuration::new(&lab, hosts, "3.7.5")?;
     fixture.terraform.write_file("main.tf", &skip.render())?;
     let errors = fixture.terraform.apply_errors()?;
     ensure!(
@@ -96,7 +96,7 @@ fn check_minor_upgrades(name: &str, hosts: &[&'static str], one_way_ms: f64) -> 
         }),
         "{errors:?}"
     );
-    for version in ["3.6.16", "3.7.3"] {
+    for version in ["3.6.16", "3.7.5"] {
         let next = Configuration::new(&lab, hosts, version)?;
         assert_rolling_restart(&mut fixture, &format!("{} members to {version}", hosts.len()), &next)?;
         for host in hosts {
@@ -125,10 +125,10 @@ fn a_new_version_at_the_same_path_restarts_the_members() -> Result<()> {
         Ok(configuration.with_member("binary", "{ host_path = \"/opt/current\" }"))
     };
     let mut fixture = ClusterFixture::bootstrap_with_config(&lab, &hosts, &lies("3.6.16")?)?;
-    assert_rolling_restart(&mut fixture, "another version at the same path", &lies("3.7.3")?)?;
+    assert_rolling_restart(&mut fixture, "another version at the same path", &lies("3.7.5")?)?;
     for host in hosts {
         let runs = member_status(&lab, host)?.version;
-        ensure!(runs == "3.7.3", "{host} runs {runs}");
+        ensure!(runs == "3.7.5", "{host} runs {runs}");
     }
     Ok(())
 }

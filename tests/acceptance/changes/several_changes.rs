@@ -67,7 +67,7 @@ fn two_grow_to_three_with_an_option_or_a_version() -> Result<()> {
     terraform.converge(&config_with_snapshot_count(&lab, &THREE_HOSTS, 7001)?)?;
     assert_started_first(&lab, "c1")?;
     terraform.converge(&config_with_snapshot_count(&lab, &THREE_HOSTS[..2], 7001)?)?;
-    terraform.converge(&Configuration::new(&lab, &THREE_HOSTS, "3.7.3")?.render()).map(drop)
+    terraform.converge(&Configuration::new(&lab, &THREE_HOSTS, "3.7.5")?.render()).map(drop)
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
     let swapped = ["a1", "b1", "b2"];
     let lab = LabSpec::standard(&lab_prefix("swap-upgrade")).only_hosts(&["a1", "b1", "b2", "c1"]).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
-    let (terraform, both) = (&fixture.terraform, Configuration::new(&lab, &swapped, "3.7.3")?.render());
+    let (terraform, both) = (&fixture.terraform, Configuration::new(&lab, &swapped, "3.7.5")?.render());
     terraform.write_file("main.tf", &both)?;
     terraform.run_with_codes("plan", &[])?.expect_refusal("changes-need-two-applies", &["`version`"])?;
     terraform.converge(&Configuration::new(&lab, &swapped, ETCD_VERSION)?.render())?;

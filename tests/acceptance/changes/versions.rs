@@ -30,9 +30,9 @@ fn wait_for_storage_version(lab: &Lab, version: &str) -> Result<()> {
 fn an_unresponsive_member_is_not_downgraded() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("back-silent")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    terraform.converge(&mixed_version_config(&lab, &THREE_HOSTS, "3.7.3", "3.7.3")?.render())?;
+    terraform.converge(&mixed_version_config(&lab, &THREE_HOSTS, "3.7.5", "3.7.5")?.render())?;
     wait_for_storage_version(&lab, "3.7.0")?;
-    let back = mixed_version_config(&lab, &THREE_HOSTS, "3.6.16", "3.7.3")?.with_member("allow_downgrade", "true");
+    let back = mixed_version_config(&lab, &THREE_HOSTS, "3.6.16", "3.7.5")?.with_member("allow_downgrade", "true");
     terraform.write_file("main.tf", &back.render())?;
     terraform.run_with_codes("plan", &["-out=saved"])?.expect_success()?;
     let process = run_on(&lab, "a1", "pgrep -x etcd; pkill -STOP -x etcd")?;
@@ -100,7 +100,7 @@ fn keys_of_the_v2_api_stop_an_upgrade_before_it_begins() -> Result<()> {
     terraform.run_with_codes("apply", &[])?.expect_warning("upgrade-restarts-twice", &[])?;
 
     wait_for_storage_version(&lab, "3.6.0")?;
-    terraform.write_file("main.tf", &with("3.7.3")?.render())?;
+    terraform.write_file("main.tf", &with("3.7.5")?.render())?;
     terraform.apply()?;
     wait_for_storage_version(&lab, "3.7.0")?;
     terraform.write_file("main.tf", &with("3.6.16")?.with_member("allow_downgrade", "true").render())?;

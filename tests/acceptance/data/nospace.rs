@@ -170,7 +170,7 @@ fn a_member_of_a_full_cluster_is_replaced_unless_it_could_not_join() -> Result<(
     let advice = ["quota-backend-bytes", &QUOTA_BYTES.to_string()];
     terraform.run_with_codes("apply", &only)?.expect_refusal("quota-below-size", &advice)?;
     ensure!(member_id(&lab, "b1")? == before, "b1 has left");
-    terraform.write_file("main.tf", &with("3.7.3", QUOTA_BYTES)?.render())?;
+    terraform.write_file("main.tf", &with("3.7.5", QUOTA_BYTES)?.render())?;
     terraform.run_with_codes("plan", &only)?.expect_refusal("changes-need-two-applies", &["`version`"])?;
 
     terraform.write_file("main.tf", &with("3.6.16", QUOTA_BYTES)?.render())?;

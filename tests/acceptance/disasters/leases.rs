@@ -64,7 +64,7 @@ fn check_rollbacks(test: &str, version: &str, more: &str) -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn no_client_sees_a_lock_of_the_snapshot_after_a_rollback() -> Result<()> {
-    check_rollbacks("leases-rollback", "3.7.3", ACCESS_CONTROL_HCL)
+    check_rollbacks("leases-rollback", "3.7.5", ACCESS_CONTROL_HCL)
 }
 
 #[test]

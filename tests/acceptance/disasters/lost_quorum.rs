@@ -251,14 +251,14 @@ fn check_wal_is_replayed(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
 fn a_survivors_log_is_read_to_its_end() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("quorum-log")).only_hosts(&HOSTS).start()?;
     check_wal_is_replayed(&lab, "3.4.23", false)?;
-    check_wal_is_replayed(&lab, "3.7.3", false)
+    check_wal_is_replayed(&lab, "3.7.5", false)
 }
 
 #[test]
 #[ignore = "takes minutes: run it by name with --ignored"]
 fn every_survivors_log_is_read_to_its_end() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("quorum-logs")).only_hosts(&HOSTS).start()?;
-    for etcd in ["3.4.23", "3.5.30", "3.6.16", "3.7.3"] {
+    for etcd in ["3.4.23", "3.5.30", "3.6.16", "3.7.5"] {
         check_wal_is_replayed(&lab, etcd, true)?;
         check_wal_is_replayed(&lab, etcd, false)?;
     }
@@ -272,7 +272,7 @@ fn other_survivors_are_stopped_and_join_again() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("quorum-five")).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
     let recording = Recording::start(&mut terraform)?;
-    terraform.write_config_and_init(&Configuration::new(&lab, &FIVE_HOSTS, "3.7.3")?.render())?;
+    terraform.write_config_and_init(&Configuration::new(&lab, &FIVE_HOSTS, "3.7.5")?.render())?;
     terraform.apply()?;
     let old = assert_one_cluster(&lab, &FIVE_HOSTS)?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
@@ -282,12 +282,12 @@ fn other_survivors_are_stopped_and_join_again() -> Result<()> {
     ["a1", "b1", "c1"].iter().try_for_each(|host| lab.power_off(host))?;
     let two = ["a2", "b2"];
     // A lost server that is not named prevents the recovery.
-    let unnamed = Configuration::new(&lab, &two, "3.7.3")?.with_cluster("recovery", recovery_hcl("a2", &["a1", "b1"]));
+    let unnamed = Configuration::new(&lab, &two, "3.7.5")?.with_cluster("recovery", recovery_hcl("a2", &["a1", "b1"]));
     terraform.write_file("main.tf", &unnamed.render())?;
     let errors = terraform.apply_errors()?;
     assert_cluster_error(&errors, "\"c1\" is removed from `servers`")?;
     let named =
-        Configuration::new(&lab, &two, "3.7.3")?.with_cluster("recovery", recovery_hcl("a2", &["a1", "b1", "c1"]));
+        Configuration::new(&lab, &two, "3.7.5")?.with_cluster("recovery", recovery_hcl("a2", &["a1", "b1", "c1"]));
     terraform.write_file("main.tf", &named.render())?;
     terraform.apply()?;
     ensure!(assert_one_cluster(&lab, &two)? != old, "it has the old one's ID");

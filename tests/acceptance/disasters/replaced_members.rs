@@ -92,7 +92,7 @@ fn a_rollback_stops_only_the_machine_from_an_old_image() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("replaced-image")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let of = |token: &str, recovery: &str| -> Result<String> {
-        let configuration = Configuration::new(&lab, &HOSTS, "3.7.3")?.with_cluster("token", hcl_string(token));
+        let configuration = Configuration::new(&lab, &HOSTS, "3.7.5")?.with_cluster("token", hcl_string(token));
         Ok(configuration.with_cluster("recovery", recovery).render())
     };
     let (first_token, files) = ("$is \\ \"the\" first", "etc/etcd var/lib/etcd-members");

@@ -180,7 +180,7 @@ fn a_lost_cluster_of_the_oldest_etcd_comes_back_elsewhere() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow versions"]
 fn a_lost_cluster_of_the_newest_etcd_comes_back_elsewhere() -> Result<()> {
-    check_restore_on_other_servers("restore-new", "1.15", "3.7.3", None, true, TestExtent::Full)
+    check_restore_on_other_servers("restore-new", "1.15", "3.7.5", None, true, TestExtent::Full)
 }
 
 #[test]

@@ -120,7 +120,7 @@ fn a_snapshot_of_the_oldest_etcd_is_taken_by_the_newest_terraform() -> Result<()
 fn a_failed_snapshot_names_its_cause_and_keeps_the_last_one() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("snapshot-place")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let configuration = Configuration::new(&lab, &["a1"], "3.7.3")?.render();
+    let configuration = Configuration::new(&lab, &["a1"], "3.7.5")?.render();
     terraform.write_config_and_init(&(configuration.clone() + &snapshot_hcl("path = \"/proc/none/main.db\"")))?;
     let output = terraform.apply_expecting_failure()?;
     ensure!(output.contains("No snapshot of the cluster main was taken") && output.contains("/proc/none"), "{output}");

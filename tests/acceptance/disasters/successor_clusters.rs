@@ -42,13 +42,13 @@ fn a_quota_or_a_snapshot_that_does_not_fit_is_refused_and_no_alarm_is_silent() -
     let one = |version: &str, bytes: u32| {
         Ok::<_, anyhow::Error>(Configuration::new(&lab, &["a1"], version)?.with_member("config", quota_config(bytes)))
     };
-    terraform.write_config_and_init(&one("3.7.3", 12_000_000)?.render())?;
+    terraform.write_config_and_init(&one("3.7.5", 12_000_000)?.render())?;
     terraform.apply()?;
     fill_database(&lab, 20)?;
     ensure!(run_etcdctl(&lab, "a1", "alarm list")?.contains("NOSPACE"));
-    terraform.write_file("main.tf", &one("3.7.3", 8_000_000)?.render())?;
+    terraform.write_file("main.tf", &one("3.7.5", 8_000_000)?.render())?;
     terraform.run_with_codes("plan", &[])?.expect_refusal("quota-below-size", &["quota-backend-bytes"])?;
-    terraform.write_file("main.tf", &one("3.7.3", 12_000_000)?.render())?;
+    terraform.write_file("main.tf", &one("3.7.5", 12_000_000)?.render())?;
     take_snapshot_to(&terraform, "full.db")?;
     terraform.destroy()?;
 
@@ -57,7 +57,7 @@ fn a_quota_or_a_snapshot_that_does_not_fit_is_refused_and_no_alarm_is_silent() -
             one(version, bytes)?.with_cluster("restore", format!("{{ snapshot_file = {} }}", hcl_string(file)));
         terraform.write_file("main.tf", &cluster.render())
     };
-    restoring("3.7.3", 8_000_000, "full.db")?;
+    restoring("3.7.5", 8_000_000, "full.db")?;
     terraform.run_with_codes("plan", &[])?.expect_refusal("quota-below-size", &["restore"])?;
     restoring("3.5.30", 90_000_000, "full.db")?;
     terraform.run_with_codes("plan", &[])?.expect_refusal("version-older-than-snapshot", &["3.7"])?;
@@ -67,7 +67,7 @@ fn a_quota_or_a_snapshot_that_does_not_fit_is_refused_and_no_alarm_is_silent() -
     std::fs::copy(terraform.work_dir().join("full.db"), terraform.work_dir().join("other.db"))?;
     restoring("3.5.30", 90_000_000, "missing.db")?;
     terraform.run_with_codes("plan", &["-destroy"])?.expect_success()?;
-    restoring("3.7.3", 90_000_000, "other.db")?;
+    restoring("3.7.5", 90_000_000, "other.db")?;
     terraform.apply()?;
     ensure!(run_etcdctl(&lab, "a1", "alarm list")?.trim().is_empty());
     run_etcdctl(&lab, "a1", "put /after 1").map(drop)

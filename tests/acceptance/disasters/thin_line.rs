@@ -175,7 +175,7 @@ fn an_interrupted_download_leaves_no_copy() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn each_etcd_version_saves_its_snapshot_on_the_server() -> Result<()> {
-    for (version, system) in [("3.4.23", System::Debian12), ("3.5.30", System::Debian12), ("3.7.3", System::OpenRc)] {
+    for (version, system) in [("3.4.23", System::Debian12), ("3.5.30", System::Debian12), ("3.7.5", System::OpenRc)] {
         let lab =
             LabSpec::standard(&lab_prefix("thin-versions")).only_hosts(&["a1"]).with_system("a1", system).start()?;
         let terraform = Terraform::new(&lab, "1.15")?;

@@ -96,9 +96,9 @@ fn an_upgrade_by_url_and_an_upload_outlast_a_cut() -> Result<()> {
     let archive = FileServer::start(&lab, "a1", NEW_VERSION)?;
     let terraform = bootstrap_cluster(&lab, &Configuration::new(&lab, &HOSTS, OLD_VERSION)?)?;
     sync_all_disks(&lab)?;
-    let dir = cache_dir().join("etcd/3.7.3").display().to_string();
+    let dir = cache_dir().join("etcd/3.7.5").display().to_string();
     let uploaded = format!("{{ upload = {} }}", hcl_string(&dir));
-    for (version, binary) in [(NEW_VERSION, archive.binary_argument()?), ("3.7.3", uploaded)] {
+    for (version, binary) in [(NEW_VERSION, archive.binary_argument()?), ("3.7.5", uploaded)] {
         let upgraded = Configuration::new(&lab, &HOSTS, version)?.with_member("binary", binary);
         terraform.write_file("main.tf", &upgraded.render())?;
         terraform.apply()?;

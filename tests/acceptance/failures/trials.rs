@@ -23,7 +23,7 @@ use crate::lab_prefix;
 use crate::security::certificates::age_peer_certificates;
 
 const ALL_HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
-const VERSIONS: [&str; 3] = ["3.5.30", "3.6.16", "3.7.3"];
+const VERSIONS: [&str; 3] = ["3.5.30", "3.6.16", "3.7.5"];
 /// How many trials there are without `TRIALS`: one each of the changes that take least time.
 const DEFAULT_TRIAL_COUNT: usize = 4;
 /// The applies of a CA rotation: trust both CAs, issue certificates from the new one, and drop the old one.

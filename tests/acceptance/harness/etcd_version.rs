@@ -2,7 +2,7 @@
 
 pub(crate) const DEFAULT_ETCD_VERSION: &str = "3.6.16";
 /// The etcd version in the README, the guides and the READMEs of the modules.
-pub(crate) const README_ETCD_VERSION: &str = "3.7.3";
+pub(crate) const README_ETCD_VERSION: &str = "3.7.5";
 /// The etcd version in `ACCEPTANCE_ETCD_VERSION`, or else the default. Cargo compiles the tests again if the variable
 /// changes.
 pub(crate) const TESTED_ETCD_VERSION: &str = match option_env!("ACCEPTANCE_ETCD_VERSION") {

@@ -172,7 +172,7 @@ fn advice_about_a_members_data_works() -> Result<()> {
     run_on(&lab, "a2", &format!("mv {data} /root/of-others"))?;
 
     // An older etcd than the others have, and a newer one.
-    for (version, whose) in [("3.5.30", "this member"), ("3.7.3", "every member")] {
+    for (version, whose) in [("3.5.30", "this member"), ("3.7.5", "every member")] {
         let (_, output) = user.assert_refused(&grown(version)?, &["Code: member-join-version-mismatch"])?;
         let right = text_between(&output, &format!("`version` of {whose} to "), ", and apply")?;
         ensure!(right == "3.6", "{output}");

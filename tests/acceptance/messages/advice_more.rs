@@ -316,7 +316,7 @@ fn advice_for_a_refused_adoption_works() -> Result<()> {
     // One of the members was not imported.
     user.terraform.write_file("main.tf", &usual.render())?;
     import(|address| !address.contains("this[\"c1\"]"))?;
-    let newer = adoption_config(&lab, &THREE_HOSTS, "3.7.3", PlainSetup::Debian)?;
+    let newer = adoption_config(&lab, &THREE_HOSTS, "3.7.5", PlainSetup::Debian)?;
     user.assert_refused(&newer, &["Adopt it with `version` set to a release of 3.6", "in a later apply"])?;
     user.assert_refused(&usual, &["this member was not imported", "Import this member with adopted_from"])?;
     import(|address| address.contains("this[\"c1\"]"))?;

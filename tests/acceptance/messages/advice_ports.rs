@@ -82,11 +82,11 @@ fn advice_for_versions_too_far_apart_works() -> Result<()> {
     run_etcdctl(&lab, "a1", "put kept yes")?;
     user.assert_apply_recovers(&versions(ETCD_VERSION, old), &THREE_HOSTS)?;
     let (_, output) = user.assert_refused(
-        &versions("3.7.3", old),
+        &versions("3.7.5", old),
         &["another member of the cluster still runs 3.5", "Then set `version` to 3.7"],
     )?;
     let every = text_between(&output, "Set `version` of every member to ", ", and apply")?;
     ensure!(every == "3.6", "{output}");
     user.assert_apply_recovers(&versions(ETCD_VERSION, ETCD_VERSION), &THREE_HOSTS).context("all at 3.6")?;
-    user.assert_apply_recovers(&versions("3.7.3", "3.7.3"), &THREE_HOSTS).context("and on")
+    user.assert_apply_recovers(&versions("3.7.5", "3.7.5"), &THREE_HOSTS).context("and on")
 }

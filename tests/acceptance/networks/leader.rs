@@ -185,7 +185,7 @@ fn the_first_plan_names_the_programs_that_the_timer_lacks() -> Result<()> {
 fn the_leader_of_five_returns_from_an_outbound_server_with_access_control() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "b2", "c1"];
     let lab = with_c_far_away(LabSpec::standard(&lab_prefix("lead-five")))?;
-    let near = Configuration::new(&lab, &hosts, "3.7.3")?
+    let near = Configuration::new(&lab, &hosts, "3.7.5")?
         .with_server("c1", "outbound_only", "true")
         .with_server("c1", "peer_port", "2390")
         .with_cluster("leader_networks", NEAR_NETWORKS_HCL);

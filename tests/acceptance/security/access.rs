@@ -130,7 +130,7 @@ fn everything_goes_on_with_access_control_on_3_4() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn everything_goes_on_with_access_control_on_3_7() -> Result<()> {
-    check_operations_with_access_control("access-37", "3.7.3")
+    check_operations_with_access_control("access-37", "3.7.5")
 }
 
 fn check_operations_with_access_control(name: &str, version: &str) -> Result<()> {

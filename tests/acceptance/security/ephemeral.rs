@@ -177,7 +177,7 @@ fn a_socket_is_for_the_user_who_runs_terraform() -> Result<()> {
         "for etcdctl in {clients}; do $etcdctl --endpoints=\"$ENDPOINT\" --cacert=ca.pem --cert=cert.pem --key=key.pem put $etcdctl yes; done; \
          echo \"$ENDPOINT\" >{observed}; test -S \"$ADDRESS\"; stat -c %a \"$(dirname \"$ADDRESS\")\" >>{observed}; \
          if runuser -u nobody -- ls \"$ADDRESS\" 2>/dev/null; then exit 1; fi",
-        clients = ["3.5.30", "3.6.16", "3.7.3"].map(program).join(" "),
+        clients = ["3.5.30", "3.6.16", "3.7.5"].map(program).join(" "),
         observed = observed.display()
     );
     let configuration = Configuration::new(&lab, &["a1"], "3.6.16")?;

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use etcd_lab::{HostQuirk, LabSpec, cache_dir};
 
 use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::fixture::ETCD_VERSION;
 use crate::harness::observe::{assert_no_leftovers, assert_one_cluster, eventually, run_on};
 use crate::harness::terraform::Terraform;
@@ -178,7 +179,7 @@ fn the_example_of_two_clusters_on_the_same_servers_works() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     let example = include_str!("../../../examples/two-clusters/main.tf");
     let example = example.replace(
-        "\"3.6.16\"",
+        &format!("\"{README_ETCD_VERSION}\""),
         &format!("\"{ETCD_VERSION}\"\n  binary = {{ host_path = \"/opt/etcd/{ETCD_VERSION}\" }}"),
     );
     let both = Configuration::new(&lab, &[], ETCD_VERSION)?.only_servers().render() + &example;

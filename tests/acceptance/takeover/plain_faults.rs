@@ -75,7 +75,7 @@ fn what_cannot_be_adopted_is_refused_and_left_alone() -> Result<()> {
         &["The cluster has a member", "(n-c1, http://203.0.113.30:2380) that runs on none of these servers"],
     )?;
     // The plan says it, with everything else.
-    let newer = whole.replace(ETCD_VERSION, "3.7.3");
+    let newer = whole.replace(ETCD_VERSION, "3.7.5");
     assert_import_refused(
         &terraform,
         &newer,

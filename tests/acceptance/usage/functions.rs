@@ -104,7 +104,7 @@ fn the_recipe_bootstraps_stock_etcd_with_other_outgoing_addresses() -> Result<()
         lab.write_file(host, "/root/start", start.as_bytes())?;
     }
 
-    for version in ["3.5.16", "3.6.16", "3.7.3"] {
+    for version in ["3.5.16", "3.6.16", "3.7.5"] {
         let programs = format!("/opt/etcd/{version}");
         for host in HOSTS {
             run_on(

@@ -163,7 +163,7 @@ fn run_quickstart(lab: &Lab, hosts: &[&str]) -> Result<()> {
     }
     // The settings that the lab needs and real servers don't.
     let [key, known] = [private_key_file(), lab.known_hosts_file()].map(|path| hcl_string(&path.display().to_string()));
-    let own = "etcd_binary = { host_path = \"/opt/etcd/3.6.16\" }";
+    let own = "etcd_binary = { host_path = \"/opt/etcd/3.7.5\" }";
     let variables = format!("private_key_file = {key}\nknown_hosts_file = {known}\n{own}\n");
     fs::write(user.work_dir().join("terraform.tfvars"), variables)?;
     for step in [

@@ -52,7 +52,7 @@ fn a_job_without_a_key_plans_changes_and_can_apply_none() -> Result<()> {
     terraform.converge(&(same()?.render() + KEY_HCL))?;
     let changes = [
         (same()?.with_member("config", "{ log-level = \"warn\" }"), ""),
-        (cluster(&HOSTS, "3.7.3")?, ""),
+        (cluster(&HOSTS, "3.7.5")?, ""),
         (same()?, USER_HCL),
     ];
     let mut online = Vec::new();
@@ -113,7 +113,7 @@ fn a_job_without_a_key_plans_changes_and_can_apply_none() -> Result<()> {
 fn an_offline_plan_cannot_tell_the_step_of_a_rotation() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("offline-ca")).only_hosts(&["a1"]).start()?;
     let mut terraform = Terraform::new(&lab, "1.11")?;
-    let cluster = Configuration::new(&lab, &["a1"], "3.7.3")?;
+    let cluster = Configuration::new(&lab, &["a1"], "3.7.5")?;
     terraform.converge(&cluster.render())?;
     terraform.write_file("main.tf", &cluster.with_cluster("tls", "{ ca_rotation = \"first\" }").render())?;
     terraform.apply()?;

@@ -165,7 +165,7 @@ fn patroni_keeps_its_primary_while_all_etcd_servers_move() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     let etcd_on = |hosts: &[&str]| {
         anyhow::Ok(
-            Configuration::new(&lab, hosts, "3.7.3")?.with_cluster("advertise_to_clients", "\"public_addresses\""),
+            Configuration::new(&lab, hosts, "3.7.5")?.with_cluster("advertise_to_clients", "\"public_addresses\""),
         )
     };
     let etcd3 = |host| anyhow::Ok(terraform.output_value("etcd3")?[lab.spec().site_of(host)?].take());

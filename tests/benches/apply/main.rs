@@ -42,7 +42,7 @@ struct Arguments {
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// The version of etcd, one of those on the lab's hosts.
-    #[arg(long, default_value = "3.6.16")]
+    #[arg(long, default_value = "3.7.5")]
     etcd: String,
     /// The minor version of Terraform.
     #[arg(long, default_value = "1.11")]

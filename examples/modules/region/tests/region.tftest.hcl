@@ -4,7 +4,7 @@ mock_provider "etcd" {}
 
 variables {
   network      = "frankfurt"
-  etcd_version = "3.7.3"
+  etcd_version = "3.7.5"
   servers = {
     f1 = { private_address = "10.0.0.11", public_address = "203.0.113.11" }
     f2 = { private_address = "10.0.0.12", public_address = "203.0.113.12" }

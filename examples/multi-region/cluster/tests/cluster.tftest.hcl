@@ -14,7 +14,7 @@ variables {
   name         = "orders"
   peer_port    = 2380
   client_port  = 2379
-  etcd_version = "3.6.16"
+  etcd_version = "3.7.5"
   regions = {
     frankfurt = {
       servers = { f1 = { private_address = "10.0.0.11", public_address = "203.0.113.11" } }

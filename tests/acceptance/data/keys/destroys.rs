@@ -84,7 +84,7 @@ fn the_data_that_a_destroy_keeps_is_restored_with_its_access_control() -> Result
     let mut guide = PageSection::of_page("docs/guides/renamed-data.md", "Recover data that was moved aside")?;
     guide.next_block("console")?;
     let commands = guide.next_block("shell")?.replace("20260101T000000Z", "*");
-    run_on(&lab, "a1", &commands.replace("/usr/local/lib/etcd/3.7.3", &format!("/opt/etcd/{ETCD_VERSION}")))?;
+    run_on(&lab, "a1", &commands.replace("/usr/local/lib/etcd/3.7.5", &format!("/opt/etcd/{ETCD_VERSION}")))?;
     terraform.write_file("main.db.base64", run_on(&lab, "a1", "base64 -w0 /root/main.db")?.trim())?;
     terraform.run_shell("base64 -d main.db.base64 >main.db")?.ok()?;
 

@@ -19,7 +19,7 @@ fn exclusive_hcl(values: &str) -> String {
 fn leased_keys_stay_on_etcd_3_7() -> Result<()> {
     let lab = single_host_lab("others-lease")?;
     let terraform = init(&lab, "1.15")?;
-    terraform.write_file("main.tf", &Configuration::new(&lab, &["a1"], "3.7.3")?.render())?;
+    terraform.write_file("main.tf", &Configuration::new(&lab, &["a1"], "3.7.5")?.render())?;
     apply(&terraform, &exclusive_hcl("own = 1"))?.expect_success()?;
     let mut deletes = DeleteWatch::start(&lab)?;
     run_on(

@@ -13,7 +13,7 @@ use crate::harness::rng::SeededRng;
 use crate::security::access::ACCESS_CONTROL_HCL;
 
 pub(super) const HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
-pub(super) const VERSIONS: [&str; 4] = ["3.4.23", "3.5.30", "3.6.16", "3.7.3"];
+pub(super) const VERSIONS: [&str; 4] = ["3.4.23", "3.5.30", "3.6.16", "3.7.5"];
 
 pub(super) type Hosts = BTreeSet<&'static str>;
 

@@ -179,11 +179,11 @@ fn links_and_pipes_in_the_data_directory_do_not_trap_root() -> Result<()> {
         "cd {DATA_DIR}/member\nln -s /dev/zero wal/x.wal\nmkfifo wal/y.wal\nln -s /etc/shadow restored\nchown -h etcd-main: wal/* restored"
     ))?;
     run_etcdctl(&lab, "a1", "put kept through-the-upgrade")?;
-    let newer = Configuration::new(&lab, &["a1"], "3.7.3")?
+    let newer = Configuration::new(&lab, &["a1"], "3.7.5")?
         .with_member("timeouts", format!("{{ update = {} }}", hcl_string("3m")));
     taken.terraform.write_file("main.tf", &newer.render())?;
     taken.terraform.apply()?;
-    ensure!(member_status(&lab, "a1")?.version == "3.7.3");
+    ensure!(member_status(&lab, "a1")?.version == "3.7.5");
     ensure!(run_etcdctl(&lab, "a1", "get kept")?.contains("through-the-upgrade"));
     let state = std::fs::read_to_string(taken.terraform.work_dir().join("terraform.tfstate"))?;
     ensure!(!state.contains("root:"), "a line of /etc/shadow is in the state");
