@@ -18,12 +18,13 @@ enum Choice {
     /// Made on a server, so no plan changes it.
     FileAccess,
     /// Seen by a refresh, so no plan changes it.
-    Bucket,
+    Observed,
     /// Refuses the plan of an adoption until it is accepted.
     Adoption,
 }
 
-const CHOICES: [(&str, Choice); 13] = [
+const CHOICES: [(&str, Choice); 14] = [
+    ("access-version-vulnerable", Choice::Observed),
     ("adoption-opens-ports", Choice::Adoption),
     ("certificate-names-dropped", Choice::Adoption),
     ("even-servers", Choice::Layout),
@@ -32,8 +33,8 @@ const CHOICES: [(&str, Choice); 13] = [
     ("layout-even-voters", Choice::Layout),
     ("layout-few-relays", Choice::Layout),
     ("network-names-similar", Choice::Layout),
-    ("old-copies-not-deleted", Choice::Bucket),
-    ("snapshot-not-copied", Choice::Bucket),
+    ("old-copies-not-deleted", Choice::Observed),
+    ("snapshot-not-copied", Choice::Observed),
     ("version-newer-than-known", Choice::Version),
     ("version-vulnerable", Choice::Version),
     ("without-tls", Choice::Tls),
@@ -47,7 +48,7 @@ impl Choice {
     /// The values with which a resource makes this choice.
     fn values(self, resource: &Value) -> Vec<&Value> {
         match self {
-            Self::FileAccess | Self::Bucket | Self::Adoption => Vec::new(),
+            Self::FileAccess | Self::Observed | Self::Adoption => Vec::new(),
             Self::Version => vec![resource.get(MEMBER.version())],
             Self::Tls => vec![resource.get(CLUSTER.tls().enabled())],
             Self::Layout => {

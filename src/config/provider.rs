@@ -28,9 +28,9 @@ attributes! {
         /// The codes of warnings that you accept. Plans hide these warnings, except when a plan changes the setting or
         /// layout that causes one. You can list `layout-critical-network`, `layout-even-voters`, `layout-few-relays`,
         /// `even-servers`, `network-names-similar`, `key-shared`, `snapshot-not-copied`, `old-copies-not-deleted`,
-        /// `version-vulnerable`, `version-newer-than-known` and `without-tls`. An adoption that is refused with
-        /// `adoption-opens-ports` or `certificate-names-dropped` continues once you list that code. The list doesn't
-        /// hide any problems in `etcd_cluster_status`. Default: none.
+        /// `version-vulnerable`, `access-version-vulnerable`, `version-newer-than-known` and `without-tls`. An adoption
+        /// that is refused with `adoption-opens-ports` or `certificate-names-dropped` continues once you list that
+        /// code. The list doesn't hide any problems in `etcd_cluster_status`. Default: none.
         accepted_warnings: BTreeSet<String> [check(super::accepted_warnings::check)],
         /// The private keys of
         /// [your own CAs](https://github.com/crossnet/terraform-provider-etcd/blob/main/docs/guides/tls.md#your-own-cas),

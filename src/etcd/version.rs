@@ -12,6 +12,10 @@ struct MinorFacts {
     number: u64,
     /// The first release with the fix for GHSA-6vch-q96h-7gc3.
     first_secure: Option<u64>,
+    /// The first release with the fix for a bypass of RBAC (etcd-io/etcd#22867).
+    first_with_rbac_fix: Option<u64>,
+    /// The first release that closes a silent stream by itself (etcd-io/etcd#23079).
+    first_closing_silent_streams: u64,
     /// The release that a message gives as an example.
     advised: u64,
     /// The first release of the previous minor version that may be upgraded. Older ones can leave a membership that
@@ -31,10 +35,22 @@ macro_rules! minor_versions {
 }
 
 minor_versions! {
-    V3_4 { number: 4, first_secure: None, advised: 45, upgrades_from: None, can_downgrade: false }
-    V3_5 { number: 5, first_secure: Some(33), advised: 37, upgrades_from: None, can_downgrade: false }
-    V3_6 { number: 6, first_secure: Some(14), advised: 18, upgrades_from: Some(26), can_downgrade: true }
-    V3_7 { number: 7, first_secure: Some(1), advised: 5, upgrades_from: Some(11), can_downgrade: true }
+    V3_4 {
+        number: 4, first_secure: None, first_with_rbac_fix: None, first_closing_silent_streams: 0,
+        advised: 45, upgrades_from: None, can_downgrade: false
+    }
+    V3_5 {
+        number: 5, first_secure: Some(33), first_with_rbac_fix: Some(37), first_closing_silent_streams: 37,
+        advised: 37, upgrades_from: None, can_downgrade: false
+    }
+    V3_6 {
+        number: 6, first_secure: Some(14), first_with_rbac_fix: Some(18), first_closing_silent_streams: 18,
+        advised: 18, upgrades_from: Some(26), can_downgrade: true
+    }
+    V3_7 {
+        number: 7, first_secure: Some(1), first_with_rbac_fix: Some(5), first_closing_silent_streams: 5,
+        advised: 5, upgrades_from: Some(11), can_downgrade: true
+    }
 }
 
 impl MinorVersion {
@@ -238,6 +254,26 @@ impl Version {
         (self.0.major, self.0.minor) > (3, MinorVersion::NEWEST.number())
     }
 
+    /// Whether this is that release of the nearest known minor version, or a later one.
+    fn is_at_least_patch(&self, patch: u64) -> bool {
+        self.0 >= semver::Version::new(3, self.nearest_known_minor().number(), patch)
+    }
+
+    /// Whether a member dials a peer again if their stream has gone silent.
+    #[must_use]
+    pub fn closes_silent_streams(&self) -> bool {
+        self.is_at_least_patch(self.nearest_known_minor().facts().first_closing_silent_streams)
+    }
+
+    /// If a user can bypass RBAC in this version, the oldest later release in which they can't.
+    #[must_use]
+    pub fn release_with_missing_rbac_fix(&self) -> Option<Self> {
+        let mut minors = MinorVersion::all().filter(|minor| *minor >= self.nearest_known_minor());
+        let fixed =
+            minors.find_map(|minor| Some(semver::Version::new(3, minor.number(), minor.facts().first_with_rbac_fix?)));
+        fixed.filter(|fixed| self.0 < *fixed).map(Self)
+    }
+
     /// The warning about this version, if any.
     #[must_use]
     pub fn warning(&self) -> Option<VersionWarning> {
@@ -352,6 +388,24 @@ mod tests {
         assert_eq!(parse_version("3.9.0").nearest_known_minor(), MinorVersion::V3_7);
         assert!(parse_version("3.8.0").warning().unwrap().to_string().contains("written as for 3.7"));
         assert!(matches!(parse_version("4.0.0").warning(), Some(VersionWarning::NewerThanKnown { .. })));
+    }
+
+    #[test]
+    fn fixes_begin_with_their_releases() {
+        for (version, closes_streams, rbac_fix) in [
+            ("3.4.23", true, Some("3.5.37")),
+            ("3.5.36", false, Some("3.5.37")),
+            ("3.5.37", true, None),
+            ("3.6.17", false, Some("3.6.18")),
+            ("3.6.18", true, None),
+            ("3.7.4", false, Some("3.7.5")),
+            ("3.7.5", true, None),
+            ("3.8.0", true, None),
+        ] {
+            let version = parse_version(version);
+            assert_eq!(version.closes_silent_streams(), closes_streams, "{version}");
+            assert_eq!(version.release_with_missing_rbac_fix(), rbac_fix.map(parse_version), "{version}");
+        }
     }
 
     #[test]

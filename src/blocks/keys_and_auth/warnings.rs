@@ -2,6 +2,7 @@
 
 use crate::core::access::regrouping::Regrouping;
 use crate::core::access::sample;
+use crate::etcd::version::Version;
 use crate::plugin::diagnostics::Diagnostic;
 
 const NEW_PASSWORD_ADVICE: &str = "raise `password_wo_version`, and the version of each resource that passes the password to clients. Then run \
@@ -22,6 +23,17 @@ pub(crate) fn access_not_refreshed(cluster: &str, why: String) -> Diagnostic {
         format!(
             "No member of a quorum answered ({why}). etcd reads keys, users and roles only while it has a quorum. The state keeps their last \
              known values, so this plan shows no drift for them. Bring the members back, and run `terraform plan` again."
+        ),
+    )
+}
+
+pub(crate) fn access_version_vulnerable(version: &Version, fixed: &Version) -> Diagnostic {
+    Diagnostic::warning(
+        "access-version-vulnerable",
+        format!("Users can bypass their roles in etcd {version}"),
+        format!(
+            "A user who can log in can change keys that no role of theirs allows (etcd-io/etcd#22867). Set the members' `version` to {fixed} or \
+             later, and run `terraform apply`."
         ),
     )
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::blocks::keys_and_auth::create_or_update::{self, ApplyReason};
 use crate::blocks::keys_and_auth::ownership_claims::{EntityOwnershipClaim, KeyOrAuthEntity};
+use crate::blocks::keys_and_auth::warnings;
 use crate::blocks::keys_and_auth::{
     AccessError, MembersOn34, REFRESH_TIMEOUT, TargetCluster, delete_or_forget, import, is_auth_enabled, plan_destroy,
     plan_id_and_replacement, refresh_response, send_auth_calls,
@@ -13,6 +14,7 @@ use crate::config::model::write_only_cluster_argument::with_cluster_whose_server
 use crate::config::schema::access::AUTH;
 use crate::core::access::{self, Owner};
 use crate::etcd::api::MemberApi;
+use crate::etcd::version::Version;
 use crate::fleet::servers::connections::Connections;
 use crate::host::Secret;
 use crate::plugin::block::{
@@ -34,17 +36,19 @@ impl AuthResource {
         Self { connections }
     }
 
-    async fn refresh(&self, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
-        TargetCluster::from_block(&self.connections, &request.state)?
-            .read_for_refresh(|api| Self::read_auth(api, request))
-            .await
-    }
-
-    async fn read_auth(api: MemberApi, request: &ReadRequest) -> Result<Option<(Value, Vec<u8>)>, AccessError> {
-        let state = &request.state;
-        let private =
-            KeyOrAuthEntity::from_block(ENTITY_KIND, state).refreshed_private_state(&api, &request.private).await?;
-        Ok(is_auth_enabled(&api).await?.then(|| (state.clone(), private)))
+    /// Also returns the warning about etcd's version.
+    async fn refresh(
+        &self,
+        request: &ReadRequest,
+    ) -> Result<(Option<(Value, Vec<u8>)>, Option<Diagnostic>), AccessError> {
+        let read = async |api: MemberApi| {
+            let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, &request.state);
+            let private = entity.refreshed_private_state(&api, &request.private);
+            let (private, is_enabled, warning) = tokio::join!(private, is_auth_enabled(&api), warn_of_bypass(&api));
+            let private = private?;
+            Ok(if is_enabled? { (Some((request.state.clone(), private)), warning) } else { (None, None) })
+        };
+        TargetCluster::from_block(&self.connections, &request.state)?.read_for_refresh(read).await
     }
 
     async fn enable_auth(
@@ -93,9 +97,11 @@ impl AuthResource {
             Ok(password) => Secret::new(password),
             Err(error) => return ApplyResponse::unchanged(request.prior, request.private, error.into()),
         };
+        let mut warning = None;
         let work = async |cluster: &TargetCluster<'_>, claim: &mut EntityOwnershipClaim<'_>| {
             let (api, owner) = claim.find_owner(cluster).await?;
             let api = &api;
+            warning = warn_of_bypass(api).await;
             if !only_reclaims && !is_auth_enabled(api).await? {
                 Self::enable_auth(cluster, api, &root_password).await?;
                 if owner == Owner::Unclaimed {
@@ -105,8 +111,18 @@ impl AuthResource {
             Ok(claim.take_ownership(api).await?)
         };
         let path = AUTH.cluster().to_path();
-        create_or_update::create_or_update(&self.connections, ENTITY_KIND, "Access control", path, &request, work).await
+        let mut response =
+            create_or_update::create_or_update(&self.connections, ENTITY_KIND, "Access control", path, &request, work)
+                .await;
+        response.diagnostics.extend(warning);
+        response
     }
+}
+
+/// Judges the version of the member that answers. Those of the others differ only during an upgrade.
+async fn warn_of_bypass(api: &MemberApi) -> Option<Diagnostic> {
+    let version = Version::parse(&api.status(REFRESH_TIMEOUT).await.ok()?.version).ok()?;
+    Some(warnings::access_version_vulnerable(&version, &version.release_with_missing_rbac_fix()?))
 }
 
 fn check_tls_is_enabled(block: &Value) -> Diagnostics {
@@ -160,8 +176,13 @@ impl Resource for AuthResource {
     }
 
     async fn read(&self, _context: &Context, request: ReadRequest) -> ReadResponse {
-        let result = self.refresh(&request).await;
-        refresh_response(&self.connections, "Access control", request, result).await
+        let (result, warning) = match self.refresh(&request).await {
+            Ok((refreshed, warning)) => (Ok(refreshed), warning),
+            Err(error) => (Err(error), None),
+        };
+        let mut response = refresh_response(&self.connections, "Access control", request, result).await;
+        response.diagnostics.extend(warning);
+        response
     }
 
     async fn create(&self, _context: &Context, request: ApplyRequest) -> ApplyResponse {
