@@ -1,6 +1,6 @@
 //! The service that closes a member's silent connections to its peers, so that etcd dials again.
 //!
-//! Since 3.5, etcd sets no read deadline on the streams that it dials (etcd#18052), and no option reaches their
+//! Most releases of etcd set no read deadline on the streams that they dial (etcd#18052), and no option reaches their
 //! sockets. If a NAT forgets such a stream, only TCP keepalive ends it, minutes later. The service has no key, and
 //! neither it nor etcd's service depends on the other.
 

@@ -9,7 +9,6 @@ use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::config::schema::member::MEMBER;
 use crate::etcd::layout::Layout;
 use crate::etcd::reconnect::{self, DesiredReconnectService, ReconnectServiceDrift, WatchedConnections};
-use crate::etcd::version::MinorVersion;
 use crate::host::Script;
 
 /// The part for the service that closes a member's silent connections. k3s servers use the same
@@ -47,11 +46,11 @@ impl MemberPart for ReconnectServicePart {
     }
 }
 
-/// Returns the desired service that closes the member's silent connections. It watches nothing for etcd 3.4, which
-/// closes a silent stream by itself.
+/// Returns the desired service that closes the member's silent connections. It watches nothing if etcd closes a silent
+/// stream by itself.
 pub(crate) fn desired_reconnect_service(decoded: &DecodedMember) -> DesiredReconnectService {
     let DecodedMember { member, topology, layout, version } = decoded;
-    let is_needed = member.cluster.closes_silent_connections() && version.nearest_known_minor() != MinorVersion::V3_4;
+    let is_needed = member.cluster.closes_silent_connections() && !version.closes_silent_streams();
     let watched_connections = member.server_model().filter(|_| is_needed).map(|server| {
         WatchedConnections::from_user_to_peer_ports(
             &topology.peer_ports(),
