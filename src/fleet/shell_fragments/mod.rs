@@ -46,7 +46,10 @@ pub const REMOVE_MEMBER_FUNCTIONS: ShellFragment = ShellFragment::functions(
     ],
 );
 pub const KEY_FILE_IS_COMPLETE_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("whole_key.sh"), &[]);
-pub const START_MEMBER_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("start.sh"), &[HAS_WAL_FUNCTION]);
+pub const END_MEMBER_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("end_member.sh"), &[READ_CONFIG_FUNCTIONS]);
+pub const START_MEMBER_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("start.sh"), &[HAS_WAL_FUNCTION, END_MEMBER_FUNCTION]);
 pub const REPORT_STOPPED_UNITS_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("stopped.sh"), &[]);
 
 #[cfg(target_os = "linux")]

@@ -1,5 +1,5 @@
 # Starts or restarts the member and waits until it is under way: its process runs and its write-ahead log is there. Whether it
-# serves is not for this script to see. Given: verb, unit, data, pending. Needs has_log.
+# serves is not for this script to see. Given: verb, unit, data, pending. Needs has_log and end_member.
 now=$(service_values MainPID,ActiveState,LoadState,NeedDaemonReload,NRestarts "$unit")
 # How often it was started again before says nothing of this start.
 case $now in *ActiveState=failed* | *NRestarts=[1-9]*) service_reset "$unit" ;; esac
@@ -13,7 +13,7 @@ fi
 # The unit is under way once its program is executed; a refusal of the guard shows right after.
 # If a unit that it requires is missing or fails, it stays inactive.
 given_up=failed
-service_do "$verb" "$unit" 2>/dev/null || given_up=inactive
+if [ "$verb" = start ]; then service_do start "$unit"; else end_member restart "$unit"; fi 2>/dev/null || given_up=inactive
 tries=0
 while :; do
   # has_log starts a process even if there is nothing to find.

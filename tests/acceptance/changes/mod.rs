@@ -28,3 +28,4 @@ pub(crate) mod swapped_machines;
 mod swaps;
 pub(crate) mod two_applies;
 mod versions;
+mod watched_rolls;

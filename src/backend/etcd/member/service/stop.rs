@@ -2,12 +2,15 @@
 
 use crate::etcd::layout::Layout;
 use crate::fleet::servers::parallel::file_name_timestamp;
-use crate::fleet::shell_fragments::MOVE_DATA_ASIDE_FUNCTION;
+use crate::fleet::shell_fragments::{END_MEMBER_FUNCTION, MOVE_DATA_ASIDE_FUNCTION};
 use crate::host::{Host, RunError, Script};
 
 /// Stops the member. systemd starts it again after a reboot.
 pub(crate) async fn stop(host: &Host, layout: &Layout) -> Result<(), RunError> {
-    let script = Script::new("stopping the member").set("unit", layout.unit_name()).line("service_do stop \"$unit\"");
+    let script = Script::new("stopping the member")
+        .set("unit", layout.unit_name())
+        .include(END_MEMBER_FUNCTION)
+        .line("end_member stop \"$unit\"");
     host.run_checked(&script).await.map(drop)
 }
 

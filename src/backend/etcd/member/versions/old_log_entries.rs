@@ -8,6 +8,7 @@ use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::backend::etcd::member::parts::service_unit::start_guard_script_file;
 use crate::etcd::version::{MinorVersion, Version};
 use crate::fleet::servers::parallel::root_only_one_line_file;
+use crate::fleet::shell_fragments::END_MEMBER_FUNCTION;
 use crate::host::{Host, PRIVILEGE_FUNCTIONS, Script, ShellFragment};
 
 const FIND_OLD_LOG_ENTRIES_SCRIPT: ShellFragment =
@@ -63,7 +64,7 @@ impl MemberApplyContext<'_> {
             .write_file(&restart_marker);
         let script = start_guard_script_file(layout).add_write_steps(script, layout);
         let script = file.add_write_steps(script, layout);
-        host.run_checked(&script.line(include_str!("snapshot.sh"))).await?;
+        host.run_checked(&script.include(END_MEMBER_FUNCTION).line(include_str!("snapshot.sh"))).await?;
         // This fails if the new snapshot has v2 keys.
         Box::pin(self.version_inspector(host).needs_raft_snapshot_for_v2_traces(observed, V2Search::FreshSnapshot))
             .await?;
