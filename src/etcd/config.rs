@@ -337,6 +337,17 @@ fn provider_default_options(minor: MinorVersion) -> Vec<(&'static str, Value)> {
     }
 }
 
+/// A rendered configuration, with which a start does not compare the member's data with that of its peers.
+#[must_use]
+pub fn without_initial_corrupt_check(rendered: &str) -> String {
+    let switch_off = |line: &str| match line.split_once(':') {
+        Some((FEATURE_GATES_OPTION, _)) => line.replace("InitialCorruptCheck=true", "InitialCorruptCheck=false"),
+        Some(("experimental-initial-corrupt-check", _)) => line.replace("true", "false"),
+        _ => line.to_owned(),
+    };
+    rendered.split_inclusive('\n').map(switch_off).collect()
+}
+
 /// The value that the provider writes for an option that the user leaves out.
 #[must_use]
 pub fn provider_default_for_option(key: &str, version: &Version) -> Option<Value> {

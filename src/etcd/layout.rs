@@ -320,10 +320,10 @@ impl Layout {
         self.etc_dir.join("joining-permit")
     }
 
-    /// The configuration for a single start that writes a raft snapshot at once; that start removes the file.
+    /// The configuration for a single start, such as one that writes a raft snapshot; that start removes the file.
     /// `root:etcd`, 0640.
     #[must_use]
-    pub fn config_file_to_force_raft_snapshot(&self) -> ServerPath {
+    pub fn config_file_for_one_start(&self) -> ServerPath {
         self.etc_dir.join("snapshot.yaml")
     }
 

@@ -156,3 +156,14 @@ fn a_file_and_its_json_have_the_same_options() {
     }
     assert_eq!(options_as_json("name: [a1"), "name: [a1");
 }
+
+#[test]
+fn only_the_initial_corrupt_check_is_switched_off() {
+    let text = |is_on| {
+        format!(
+            "experimental-initial-corrupt-check: {is_on}\nfeature-gates: \"CompactHashCheck=true,InitialCorruptCheck={is_on}\"\n\
+             data-dir: \"/InitialCorruptCheck=true\"\n"
+        )
+    };
+    assert_eq!(without_initial_corrupt_check(&text(true)), text(false));
+}

@@ -91,7 +91,7 @@ impl FakeServer {
 fn the_config_that_forces_a_raft_snapshot_is_used_once() {
     let machine = FakeServer::new();
     machine.create_wal_file();
-    fs::write(machine.layout.config_file_to_force_raft_snapshot(), "snapshot\n").unwrap();
+    fs::write(machine.layout.config_file_for_one_start(), "snapshot\n").unwrap();
     assert_eq!(machine.start_member().as_deref(), Ok("snapshot"));
     assert_eq!(machine.start_member().as_deref(), Ok("existing"));
 }
@@ -116,7 +116,7 @@ fn an_empty_configuration_or_binary_is_not_started() {
     assert!(machine.has_bootstrap_or_join_permit(), "it may still found");
 
     machine.create_wal_file();
-    fs::write(machine.layout.config_file_to_force_raft_snapshot(), "").unwrap();
+    fs::write(machine.layout.config_file_for_one_start(), "").unwrap();
     assert_eq!(machine.start_member().as_deref(), Ok("existing"));
     for file in [PathBuf::from(&machine.layout.config_file()), machine.fake_etcd_path()] {
         let whole = fs::read(&file).unwrap();

@@ -63,7 +63,7 @@ impl InstallScript<'_, '_> {
         script = add_parts(script, InstallStage::BeforeStart)?;
         script = self.add_enable_steps(script);
         if self.start != StartMode::KeepRunning {
-            script = self.add_start_steps(script);
+            script = self.add_start_steps(script)?;
         }
         script = add_parts(script, InstallStage::AfterStart)?;
         script = self.context.add_hosts_file_watcher_steps(script);
@@ -190,15 +190,19 @@ impl InstallScript<'_, '_> {
         script.set_flag("restarts_enabled", restarts_enabled_unit).line(include_str!("enable.sh"))
     }
 
-    fn add_start_steps(&self, mut script: Script) -> Script {
+    fn add_start_steps(&self, mut script: Script) -> Result<Script, MemberApplyError> {
+        let decoded = self.context.decoded;
         let is_restart = self.start == StartMode::Restart;
         if self.start == StartMode::Bootstrap {
             script = script.line(format!("sleep {:.2}", self.bootstrap_start_delay().as_secs_f64()));
         }
-        script
-            .set("pending", self.context.decoded.layout.restart_pending_marker().as_str())
+        if self.restore_instructions().is_some_and(|instructions| !instructions.starts_as_only_member) {
+            script = configuration::first_restored_start_file(decoded)?.add_write_steps(script, &decoded.layout);
+        }
+        Ok(script
+            .set("pending", decoded.layout.restart_pending_marker().as_str())
             .set("verb", if is_restart { "restart" } else { "start" })
-            .include(START_MEMBER_SCRIPT)
+            .include(START_MEMBER_SCRIPT))
     }
 
     /// Sets what `restore_data` needs to restore the member's data from the snapshot on its server.

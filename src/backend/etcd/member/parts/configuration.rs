@@ -18,7 +18,7 @@ use crate::core::membership::member::restart_reason::RestartReason;
 use crate::core::topology::{Server, ServerName, Topology, raft_timing};
 use crate::etcd::config::{
     COMPACTION_MODE_OPTION, COMPACTION_RETENTION_OPTION, GRPC_GATEWAY_OPTION, InitialClusterState, MemberConfig,
-    needs_restart, render,
+    needs_restart, render, without_initial_corrupt_check,
 };
 use crate::etcd::layout::Layout;
 use crate::etcd::version::{MinorVersion, Version};
@@ -197,6 +197,16 @@ pub(crate) fn join_config_file(decoded: &DecodedMember, survey: &Survey) -> Resu
         path: layout.join_config_file().to_string(),
         mode: file_kinds::CONFIGURATION.mode,
         contents: contents.into(),
+    })
+}
+
+/// The configuration for the first start of a restored member. The members have restored the same verified file, and
+/// would only wait for each other's hashes until that times out.
+pub(crate) fn first_restored_start_file(decoded: &DecodedMember) -> Result<DesiredFile, DesiredFilesError> {
+    Ok(DesiredFile {
+        path: decoded.layout.config_file_for_one_start().to_string(),
+        mode: file_kinds::CONFIGURATION.mode,
+        contents: without_initial_corrupt_check(&render_configs(decoded)?.for_normal_start).into(),
     })
 }
 

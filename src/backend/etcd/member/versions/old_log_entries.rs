@@ -51,7 +51,7 @@ impl MemberApplyContext<'_> {
         let config = observed.config_file_contents.as_deref().unwrap_or_default();
         let lines = config.lines().filter(|line| !line.starts_with("snapshot-count:"));
         let file = DesiredFile {
-            path: layout.config_file_to_force_raft_snapshot().to_string(),
+            path: layout.config_file_for_one_start().to_string(),
             mode: 0o640,
             contents: lines.chain(["snapshot-count: 1"]).map(|line| format!("{line}\n")).collect::<String>().into(),
         };
