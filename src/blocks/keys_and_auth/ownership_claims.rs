@@ -172,10 +172,6 @@ impl KeyOrAuthEntity {
         }
     }
 
-    async fn read_owner(&self, api: &MemberApi) -> Result<Option<TerraformObjectId>, ApiError> {
-        Ok(self.read_owner_record(api).await?.and_then(|record| record.owner))
-    }
-
     /// Returns the private state after a refresh, which records whether another object owns the entity in etcd.
     ///
     /// # Errors
@@ -206,20 +202,26 @@ impl KeyOrAuthEntity {
             .unwrap_or_else(|| is_superseded_by_newer_object(own_id.as_ref(), recorded_owner))
     }
 
-    /// Connects for the entity's delete. `None` if a newer object owns the entity.
+    /// Connects for the entity's delete, and runs `observe` beside the read of its owner. `None` if a newer object
+    /// owns the entity.
     ///
     /// # Errors
     ///
     /// If etcd does not respond.
-    pub async fn begin_delete(
+    pub async fn begin_delete<T, F: Future<Output = Result<T, AccessError>>>(
         &self,
         connections: &Connections,
         prior: &Value,
         private: &[u8],
-    ) -> Result<Option<MemberApi>, AccessError> {
-        let read = async |api: MemberApi| Ok(self.read_owner_record(&api).await?);
-        let (api, record) = TargetCluster::from_block(connections, prior)?.begin_delete(read).await?;
-        Ok((!is_owned_by_newer_terraform_object(connections, self, record.as_ref(), private)).then_some(api))
+        observe: impl Fn(MemberApi) -> F,
+    ) -> Result<Option<(MemberApi, T)>, AccessError> {
+        let read = |api: MemberApi| {
+            let observation = observe(api.clone());
+            async move { tokio::try_join!(async { Ok(self.read_owner_record(&api).await?) }, observation) }
+        };
+        let (api, (record, observed)) = TargetCluster::from_block(connections, prior)?.begin_delete(read).await?;
+        Ok((!is_owned_by_newer_terraform_object(connections, self, record.as_ref(), private))
+            .then_some((api, observed)))
     }
 
     /// Marks the entity in etcd as left to its next object, instead of deleting it before a create of the same entity.
@@ -238,10 +240,7 @@ impl KeyOrAuthEntity {
     ///
     /// If etcd does not respond.
     pub async fn delete_owner_record(&self, api: &MemberApi) -> Result<(), ApiError> {
-        match self.read_owner(api).await? {
-            Some(_) => api.delete(&self.owner_record_etcd_key, QUERY_TIMEOUT).await,
-            None => Ok(()),
-        }
+        api.delete(&self.owner_record_etcd_key, QUERY_TIMEOUT).await
     }
 }
 

@@ -14,7 +14,7 @@ use crate::terraform::Terraform;
 use crate::{Arguments, print_and_flush, public_address, terraform_variables};
 
 const KEYS: &str = "for_each = local.values\nkey = \"/app/${each.key}\"\nvalue = each.value";
-const USERS: &str = "for_each = local.values\nname = each.key";
+const NAMES: &str = "for_each = local.values\nname = each.key";
 const PREFIX: &str = "prefix = \"/app/\"\nvalues = local.values";
 const PREFIX_AS_DATA: &str = "input = { prefix = \"/app/\", values = local.values }";
 const APPLY: [&str; 2] = ["apply", "-auto-approve"];
@@ -30,6 +30,8 @@ pub(crate) enum Case {
     Large,
     /// 50 `etcd_user`.
     Users,
+    /// 50 `etcd_role`.
+    Roles,
     /// One `etcd_key_prefix` of 500 keys.
     Prefix,
     /// One of 5,000 keys.
@@ -39,7 +41,7 @@ pub(crate) enum Case {
 impl Case {
     fn count(self) -> usize {
         match self {
-            Self::Few | Self::Users => 50,
+            Self::Few | Self::Users | Self::Roles => 50,
             Self::Many | Self::Large | Self::Prefix => 500,
             Self::LargePrefix => 5000,
         }
@@ -75,8 +77,7 @@ impl<'a> Way<'a> {
     }
 
     fn run_round(&mut self, lab: &Lab) -> Result<()> {
-        let count =
-            "{ etcdctl-main get --prefix --keys-only /app/; etcdctl-main user list; } | grep -c setting- || true";
+        let count = "{ etcdctl-main get --prefix --keys-only /app/; etcdctl-main user list; etcdctl-main role list; } | grep -c setting- || true";
         let count = || anyhow::Ok(lab.exec("a1", count)?.ok()?.trim().parse::<usize>()?);
         self.terraform.write_file("keys.tf", &self.configuration)?;
         self.time_step(0, &APPLY)?;
@@ -143,7 +144,8 @@ pub(crate) fn measure(arguments: &Arguments) -> Result<()> {
 fn ways_for<'a>(case: Case, builds: &'a [Terraform<'a>], beside: &'a Terraform<'a>, has_peer: bool) -> Vec<Way<'a>> {
     let (resource, body) = match case {
         Case::Many | Case::Few | Case::Large => ("etcd_key", KEYS),
-        Case::Users => ("etcd_user", USERS),
+        Case::Users => ("etcd_user", NAMES),
+        Case::Roles => ("etcd_role", NAMES),
         Case::Prefix | Case::LargePrefix => ("etcd_key_prefix", PREFIX),
     };
     let own = case.configuration(resource, &format!("cluster = etcd_cluster.main\n{body}"));

@@ -80,10 +80,11 @@ impl AuthResource {
         if entity.is_being_replaced(private) {
             return Ok(());
         }
-        let Some(api) = &entity.begin_delete(&self.connections, prior, private).await? else {
+        let observe = async |api: MemberApi| is_auth_enabled(&api).await;
+        let Some((ref api, is_enabled)) = entity.begin_delete(&self.connections, prior, private, observe).await? else {
             return Ok(());
         };
-        if is_auth_enabled(api).await? {
+        if is_enabled {
             api.auth_disable(REFRESH_TIMEOUT).await?;
         }
         Ok(entity.delete_owner_record(api).await?)

@@ -120,14 +120,16 @@ impl RoleResource {
     async fn delete_role(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
         let name = &role_name(prior);
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
-        let Some(api) = &entity.begin_delete(&self.connections, prior, private).await? else {
+        let observe = async |api: MemberApi| tokio::try_join!(observe_permissions(&api, name), is_auth_enabled(&api));
+        let Some((ref api, (permissions, is_auth_enabled))) =
+            entity.begin_delete(&self.connections, prior, private, observe).await?
+        else {
             return Ok(());
         };
         // A replacement keeps the role, since etcd also revokes a deleted role from its users.
         if entity.is_being_replaced(private) {
             return Ok(entity.mark_as_left_to_next_owner(api).await?);
         }
-        let (permissions, is_auth_enabled) = tokio::try_join!(observe_permissions(api, name), is_auth_enabled(api))?;
         let calls = access::calls_to_delete_role(name, permissions.is_some(), is_auth_enabled)?;
         // The role root allows everything without any permission.
         if let Some(permissions) = permissions.filter(|_| name != access::ROOT) {

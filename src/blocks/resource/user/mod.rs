@@ -83,14 +83,17 @@ impl UserResource {
     async fn delete_user(&self, prior: &Value, private: &[u8]) -> Result<(), AccessError> {
         let name = &user_name(prior);
         let entity = KeyOrAuthEntity::from_block(ENTITY_KIND, prior);
-        let Some(api) = &entity.begin_delete(&self.connections, prior, private).await? else {
+        let observe = async |api: MemberApi| {
+            tokio::try_join!(async { Ok(api.user_roles(name, REFRESH_TIMEOUT).await?) }, is_auth_enabled(&api))
+        };
+        let Some((ref api, (roles, is_auth_enabled))) =
+            entity.begin_delete(&self.connections, prior, private, observe).await?
+        else {
             return Ok(());
         };
         if entity.is_being_replaced(private) {
             return Ok(entity.mark_as_left_to_next_owner(api).await?);
         }
-        let roles = async { Ok(api.user_roles(name, REFRESH_TIMEOUT).await?) };
-        let (roles, is_auth_enabled) = tokio::try_join!(roles, is_auth_enabled(api))?;
         let sent =
             send_auth_calls(api, access::calls_to_delete_user(name, roles.is_some(), is_auth_enabled)?, None).await;
         // A request that has timed out may still have deleted the user.
@@ -98,8 +101,8 @@ impl UserResource {
             TargetCluster::from_block(&self.connections, prior)?.close_client_connections().await;
         }
         sent?;
-        password_record::delete(api, prior).await?;
-        Ok(entity.delete_owner_record(api).await?)
+        tokio::try_join!(password_record::delete(api, prior), entity.delete_owner_record(api))?;
+        Ok(())
     }
 }
 
