@@ -1,6 +1,7 @@
 //! The planning that all blocks share: defaults, unknown values, replacement, and keeping write-only values out of plan
 //! and state. Pure.
 
+use std::collections::BTreeMap;
 use std::iter::zip;
 
 use super::codec::object_type_of_attributes;
@@ -57,14 +58,17 @@ pub(super) fn fill_defaults(attributes: &[Attribute], planned: &mut Value, confi
     }
 }
 
+fn is_computed(attribute: &Attribute) -> bool {
+    matches!(attribute.presence, Presence::Computed | Presence::OptionalComputed)
+}
+
 fn mark_computed_unknown(attributes: &[Attribute], planned: &mut Value, config: &Value, prior: &Value) {
     let Value::Map(object) = planned else { return };
     for attribute in attributes {
         let slot = object.entry(attribute.name.to_owned()).or_default();
         let configured_value = config.entry(attribute.name);
         let prior_value = prior.entry(attribute.name);
-        let is_computed = matches!(attribute.presence, Presence::Computed | Presence::OptionalComputed);
-        if configured_value.is_null() && is_computed && attribute.default.is_none() {
+        if configured_value.is_null() && is_computed(attribute) && attribute.default.is_none() {
             *slot = if attribute.use_state_for_unknown && !prior_value.is_null() {
                 prior_value.clone()
             } else {
@@ -112,7 +116,12 @@ fn for_each_nested_object(
                 }
             }
         }
-        (AttributeKind::SetNested(attributes), Value::List(items)) => {
+        // Finding an element takes a search, which a set of plain arguments is spared.
+        (AttributeKind::SetNested(attributes), Value::List(items))
+            if any_attribute_at_any_depth(attributes, &|attribute| {
+                attribute.default.is_some() || is_computed(attribute)
+            }) =>
+        {
             // Elements of a set have no names: they belong together where they agree in what was configured.
             for planned in items {
                 if let Some(config) = config
@@ -172,14 +181,27 @@ fn sets_equal(item_type: &Type, left: &[Value], right: &[Value]) -> bool {
     if left.len() != right.len() {
         return false;
     }
-    let mut unmatched: Vec<&Value> = right.iter().collect();
-    for item in left {
-        let Some(index) = unmatched.iter().position(|other| values_equal(item_type, item, other)) else {
-            return false;
-        };
-        unmatched.swap_remove(index);
+    let mut unmatched: BTreeMap<Vec<&str>, Vec<&Value>> = BTreeMap::new();
+    for item in right {
+        unmatched.entry(sorted_strings(item)).or_default().push(item);
     }
-    true
+    left.iter().all(|item| {
+        let candidates = unmatched.entry(sorted_strings(item)).or_default();
+        let index = candidates.iter().position(|other| values_equal(item_type, item, other));
+        index.map(|index| candidates.swap_remove(index)).is_some()
+    })
+}
+
+/// All strings in a value. Equal values have the same ones, whatever the order of their sets.
+fn sorted_strings(value: &Value) -> Vec<&str> {
+    let mut strings = match value {
+        Value::String(text) => vec![text.as_str()],
+        Value::List(items) => items.iter().flat_map(sorted_strings).collect(),
+        Value::Map(entries) => entries.values().flat_map(sorted_strings).collect(),
+        _ => Vec::new(),
+    };
+    strings.sort_unstable();
+    strings
 }
 
 /// Returns the paths of the `requires_replace` attributes that differ between `prior` and `planned`.

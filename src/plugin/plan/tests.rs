@@ -125,3 +125,16 @@ fn write_only_values_are_found_and_taken_out_at_any_depth() {
     set_write_only_to_null(&schema.attributes, &mut config);
     assert!(errors_for_write_only_values(&schema, &config).is_empty());
 }
+
+/// A search for each element would not end before the test is killed.
+#[test]
+fn a_large_set_of_arguments_is_planned_in_any_order() {
+    let attributes = vec![Attribute::string("key").required(), Attribute::string("value").required()];
+    let schema = schema(vec![nested_set_attribute("tags", attributes)]);
+    let tag = |number: u32| key_value_object(&number.to_string(), "same");
+    let prior = object_with_tags((0..100_000).map(tag).collect());
+    let reversed = object_with_tags((0..100_000).rev().map(tag).collect());
+    assert!(plan_from_schema(&schema, &prior, reversed.clone(), &reversed) == prior);
+    let shifted = object_with_tags((1..100_001).map(tag).collect());
+    assert!(plan_from_schema(&schema, &prior, shifted.clone(), &shifted) == shifted);
+}
