@@ -3,6 +3,8 @@ user=$(sed -n 's/^User=//p' /etc/systemd/system/etcd-main.service 2>/dev/null)
 # The watcher stops first, or it would put the block back into /etc/hosts.
 systemctl disable --now --quiet etcd-hosts@main.path 2>/dev/null
 systemctl stop etcd-hosts@main.service 2>/dev/null
+systemctl disable --now --quiet etcd-snapshot@main.timer 2>/dev/null
+rm -rf /etc/systemd/system/etcd-snapshot@main.* /var/lib/etcd-snapshots
 systemctl disable --now --quiet etcd-main.service 2>/dev/null
 systemctl disable --now --quiet etcd-replaced@main.service 2>/dev/null
 systemctl disable --now --quiet etcd-reconnect@main.service 2>/dev/null && userdel etcd_reconnect

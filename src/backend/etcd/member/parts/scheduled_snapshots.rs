@@ -266,9 +266,9 @@ fn add_install_or_remove_steps(script: Script, desired: Option<&DesiredSnapshotS
         .directory
         .iter()
         .fold(script, |script, directory| add_create_dir_steps(script, directory))
-        // Enabling makes systemd reload its units. A timer uses a new schedule at once only if it is restarted.
-        .line("service_enable \"$timer\" 2>/dev/null")
-        .line("services_reload")
+        .line("service_enable_new \"$timer\" 2>/dev/null")
+        // systemd reads a new member's units without a reload. A timer uses a new schedule only after a restart.
+        .line("if [ -z \"$new_unit\" ]; then services_reload; fi")
         .line("service_do restart \"$timer\"");
     match desired.files.iter().any(|file| file.path == upload::copy_service_file(cluster)) {
         // A snapshot may still lack its copy.
