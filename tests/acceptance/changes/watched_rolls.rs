@@ -15,8 +15,8 @@ use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const EVENTS_FILE: &str = "/root/events";
-/// What etcd logs if it has waited for its clients in vain.
-const GAVE_UP_WAITING: &str = "forcefully stopping";
+/// Just under the time for which etcd waits for its clients, with the default election timeout.
+const ETCD_WAIT_SECONDS: f64 = 6.5;
 
 /// Restarts all members while a client writes, and returns how long the apply took.
 fn roll(fixture: &ClusterFixture<'_>, number: u32) -> Result<Duration> {
@@ -25,7 +25,8 @@ fn roll(fixture: &ClusterFixture<'_>, number: u32) -> Result<Duration> {
     fixture.terraform.write_file("main.tf", &configuration.render())?;
     let writer = Writer::start(fixture.lab, &HOSTS)?;
     let began = Instant::now();
-    fixture.terraform.run(&["apply", "-auto-approve", "-input=false"])?.ok()?;
+    // Without the cluster checker, whose time would count.
+    fixture.terraform.start_in_background(&["apply", "-auto-approve", "-input=false"])?.wait()?.ok()?;
     let took = began.elapsed();
     let written = writer.stop()?;
     eprintln!("roll {number}: {took:.1?}; {written}");
@@ -50,11 +51,17 @@ fn assert_no_event_is_missed(lab: &Lab) -> Result<()> {
     ensure!(!stored.is_empty());
     for host in HOSTS {
         eventually(&format!("the watch on {host} has each write once"), || {
+            // An event has two such lines, since the value repeats the key.
             let seen = keys(lab.read_file(host, EVENTS_FILE)?);
-            Ok(seen.len() == stored.len() && BTreeSet::from_iter(seen) == stored)
+            Ok(seen.len() == 2 * stored.len() && BTreeSet::from_iter(seen) == stored)
         })?;
     }
     Ok(())
+}
+
+fn last_stop_seconds(lab: &Lab, host: &str) -> Result<f64> {
+    let script = "journalctl -u etcd-main -o short-unix | awk '/closing etcd server/ { began = $1 } /closed etcd server/ { took = $1 - began } END { print took }'";
+    Ok(run_on(lab, host, script)?.trim().parse()?)
 }
 
 #[test]
@@ -67,7 +74,7 @@ fn watches_do_not_hold_up_a_roll_and_miss_no_event() -> Result<()> {
     assert_no_event_is_missed(&lab)?;
     run_on(&lab, "c1", "mv /bin/hidden /bin/ss")?;
     for host in HOSTS {
-        let has_waited = run_on(&lab, host, "journalctl -u etcd-main")?.contains(GAVE_UP_WAITING);
+        let has_waited = last_stop_seconds(&lab, host)? >= ETCD_WAIT_SECONDS;
         ensure!(has_waited == (host == "c1"), "the member on {host} has waited for its clients: {has_waited}");
     }
     fixture.assert_healthy()
