@@ -65,6 +65,20 @@ pub(crate) fn bootstrap_and_snapshot(
     Ok((path, revision, before, member_status(lab, "a1")?.cluster_id))
 }
 
+fn assert_only_the_first_start_skips_the_comparison(lab: &Lab, etcd: &str) -> Result<()> {
+    let log = "journalctl -u etcd-main -o short-unix";
+    let seconds = "awk '!began { began = $1 } /ready to serve client/ { print $1 - began; exit }'";
+    eprintln!("the first start on a2 took {} s", run_on(lab, "a2", &format!("{log} -q | {seconds}"))?.trim());
+    let has_compared = || anyhow::Ok(run_on(lab, "a2", log)?.contains("starting initial corruption check"));
+    ensure!(!has_compared()?);
+    if etcd.starts_with("3.4.") {
+        return Ok(());
+    }
+    run_on(lab, "a2", "systemctl restart etcd-main")?;
+    eventually("an ordinary start compares the data", has_compared)?;
+    eventually("the member is back", || Ok(assert_one_cluster(lab, &RESTORE_HOSTS).is_ok()))
+}
+
 /// Restores a snapshot of a lost cluster on other servers. If `access` is set, access control is on in the snapshot.
 fn check_restore_on_other_servers(
     test: &str,
@@ -96,6 +110,7 @@ fn check_restore_on_other_servers(
     second.apply()?;
     let new = assert_one_cluster(&lab, &RESTORE_HOSTS)?;
     ensure!(new != old, "it has the old one's ID");
+    assert_only_the_first_start_skips_the_comparison(&lab, etcd)?;
     for host in RESTORE_HOSTS {
         ensure!(written_keys(&lab, host, None)? == before, "{host} does not hold what the snapshot holds");
         let left = lab.exec(

@@ -471,3 +471,23 @@ fn without_tls_there_is_no_access_control() -> Result<()> {
     ensure!(refused.contains("Access control needs TLS"), "{refused}");
     Ok(())
 }
+
+#[test]
+fn a_version_with_the_bypass_warns_until_it_is_upgraded() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("access-bypass")).only_hosts(&["a1"]).start()?;
+    let auth =
+        "resource \"etcd_auth\" \"main\" {\n  cluster = etcd_cluster.main\n  depends_on = [etcd_member.this]\n}\n";
+    let on = |version| anyhow::Ok(Configuration::new(&lab, &["a1"], version)?.render() + auth);
+    let has_reconnect_service = || anyhow::Ok(lab.exec("a1", "systemctl is-active etcd-reconnect@main")?.success());
+    let terraform = Terraform::new(&lab, "1.15")?;
+    terraform.write_config_and_init(&on("3.6.16")?)?;
+    for command in ["apply", "plan"] {
+        terraform.run_with_codes(command, &[])?.expect_warning("access-version-vulnerable", &["3.6.18"])?;
+    }
+    ensure!(has_reconnect_service()?);
+    terraform.converge(&on("3.7.5")?)?;
+    let plan = terraform.run_with_codes("plan", &[])?.expect_success()?;
+    ensure!(!plan.warning_codes.contains("access-version-vulnerable"), "{plan}");
+    ensure!(!has_reconnect_service()?);
+    Ok(())
+}
