@@ -27,16 +27,15 @@ keys=terraform-provider-etcd/$cluster
 notes=/run/terraform-provider-etcd.leader-$cluster
 
 # Durations are in seconds, and times in seconds since the boot.
-LISTEN_INTERVAL=2
-ROUND_INTERVAL=6
+ROUND_INTERVAL=1
+OUTAGE_ROUND_INTERVAL=6       # A leader calls etcdctl often while a peer is silent, and a dead server may be so for days.
 STATUS_INTERVAL=12
 PREFERRED_STATUS_INTERVAL=30  # A preferred member requests no return, so it can learn later that it leads.
 DIAL_TIMEOUT=3
 COMMAND_TIMEOUT=5
 LEASE_TTL=20
-SILENCE_BEFORE_REQUEST=3      # A silence counts from the last time that `hear` reported no silent peer.
-SILENCE_BEFORE_RESCUE=8
-SILENCE_WITH_QUICK_ROUNDS=20
+SILENCE_BEFORE_RESCUE=1       # A silence counts from the last time that `hear` reported no silent peer.
+SILENCE_BEFORE_OUTAGE=20
 STEADY_BEFORE_RESCUE_OFFER=10
 STEADY_BEFORE_RETURN=18
 UNSTEADY_BEFORE_LOG=18        # Every connection is unsteady for a moment after a start.
@@ -77,7 +76,6 @@ loss=unknown                  # `low`, `high`, or `unknown` until the samples sp
 lease=''
 published=''
 # When to act next.
-next_round=0
 next_status=0
 next_rescue=0
 

@@ -63,17 +63,17 @@ fn another_term_or_an_unknown_goal_gets_no_offer() {
 }
 
 #[test]
-fn an_unsteady_peer_ends_an_offer_before_the_next_round() {
+fn an_unsteady_peer_ends_an_offer() {
     let mut cluster = offering_return();
     cluster.etcd.unsteady = Some(B);
     assert!(!offers_after(&mut cluster, 2));
     cluster.etcd.unsteady = None;
-    assert!(!offers_after(&mut cluster, 17));
-    assert!(offers_after(&mut cluster, 6));
+    assert!(!offers_after(&mut cluster, 17) && !offers_after(&mut cluster, 1));
+    assert!(offers_after(&mut cluster, 18));
 }
 
 #[test]
-fn loss_ends_an_offer_before_the_next_round() {
+fn loss_ends_an_offer() {
     let mut cluster = offering_return();
     // One wake has to account for the whole window.
     cluster.loss_percent[A] = 1000;
@@ -154,12 +154,12 @@ fn an_idle_member_makes_few_calls() {
         cluster.step(A, seconds);
     }
     let calls = ["endpoint", "get --consistency=s", "lease", "ss"];
-    assert_eq!(calls.map(|call| cluster.etcd.count_calls(call)), [1, 1, 0, 5]);
+    assert_eq!(calls.map(|call| cluster.etcd.count_calls(call)), [1, 3, 0, 5]);
     // Without a leader, there is no request to read.
     cluster.etcd.failing = Some("endpoint");
     cluster.step(A, 14);
     cluster.step(A, 6);
-    assert_eq!(calls.map(|call| cluster.etcd.count_calls(call)), [2, 1, 0, 7]);
+    assert_eq!(calls.map(|call| cluster.etcd.count_calls(call)), [2, 3, 0, 7]);
 }
 
 #[test]

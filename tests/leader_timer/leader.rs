@@ -20,7 +20,7 @@ fn before_return() -> Cluster {
     cluster
 }
 
-/// A rescue by b1 is due in 8 seconds.
+/// A rescue by b1 is due in a second.
 fn before_rescue() -> Cluster {
     let mut cluster = preferring("c1");
     cluster.etcd.cut = Some([A, C]);
@@ -34,12 +34,13 @@ fn request_after(cluster: &mut Cluster, seconds: u64) -> Option<&str> {
 }
 
 #[test]
-fn a_rescue_waits_for_a_lasting_outage() {
+fn a_rescue_follows_a_silence_and_an_offer() {
     let mut cluster = before_rescue();
-    assert_eq!(request_after(&mut cluster, 2), None);
-    assert_eq!(cluster.etcd.count_calls("endpoint"), 1);
+    cluster.etcd.delete("offers/b1");
+    assert_eq!(request_after(&mut cluster, 0), None);
     assert_eq!(request_after(&mut cluster, 1), Some("rescue-0"));
-    assert_eq!(request_after(&mut cluster, 4), Some("rescue-0"));
+    cluster.etcd.offer(B, "rescue-0");
+    cluster.timers[C].log.clear();
     assert_eq!(cluster.step(C, 1), Some(B));
     assert_eq!(cluster.timers[C].log, "The leadership moved from c1 to b1, which reaches a1.\n");
     assert!(cluster.note_path(C, "cut").exists() && !cluster.etcd.has_key("lock"));
@@ -182,18 +183,18 @@ fn a_new_goal_replaces_the_request_and_its_lease() {
     let mut cluster = before_return();
     assert_eq!(request_after(&mut cluster, 6), Some("return-0"));
     cluster.etcd.cut = Some([A, C]);
-    assert_eq!(request_after(&mut cluster, 2), Some("return-0"));
-    assert_eq!(request_after(&mut cluster, 2), Some("rescue-0"));
+    assert_eq!(request_after(&mut cluster, 1), Some("rescue-0"));
     assert_eq!(cluster.etcd.leases.len(), 1);
 }
 
 #[test]
-fn a_long_outage_ends_the_quick_rounds() {
+fn a_long_outage_slows_the_rounds() {
     let mut cluster = before_rescue();
     cluster.etcd.delete("offers/b1");
-    cluster.step(C, 20);
-    cluster.step(C, 2);
-    assert_eq!(cluster.etcd.count_calls("endpoint"), 2);
+    cluster.step(C, 19);
+    assert_eq!(cluster.timers[C].last_sleep, "sleep 1");
+    cluster.step(C, 1);
+    assert_eq!(cluster.timers[C].last_sleep, "sleep 6");
 }
 
 #[test]
@@ -264,14 +265,6 @@ fn a_peer_is_logged_for_repeated_gaps_but_not_for_one() {
         cluster.step(C, 6);
     }
     cluster.assert_logged(C, "there is no steady connection to a1");
-}
-
-#[test]
-fn a_round_during_a_short_outage_requests_no_rescue() {
-    let mut cluster = preferring("c1");
-    cluster.step(C, 4);
-    cluster.etcd.cut = Some([A, C]);
-    assert_eq!(request_after(&mut cluster, 2), None);
 }
 
 #[test]

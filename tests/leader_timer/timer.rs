@@ -17,7 +17,7 @@ const STAND_INS: &str = r#"exec 3>&1 4<&0 2>&1
 ask() { echo "? $*" >&3; read -r asked_code asked_output <&4 || exit; printf %b "$asked_output"; return "$asked_code"; }
 etcdctl() { shift 2; if [ "$1" = txn ]; then ask txn $(cat); else ask "$@"; fi; }
 ss() { ask ss "$@"; }
-sleep() { ask sleep; }
+sleep() { ask sleep "$@"; }
 cluster=main etcdctl=etcdctl hosts_file=hosts
 "#;
 
@@ -25,6 +25,8 @@ pub(crate) struct Timer {
     process: Child,
     output: BufReader<ChildStdout>,
     pub log: String,
+    /// The command with which the script last went to sleep.
+    pub last_sleep: String,
 }
 
 impl Timer {
@@ -40,7 +42,7 @@ impl Timer {
             .spawn()
             .unwrap();
         let output = BufReader::new(process.stdout.take().unwrap());
-        let mut timer = Self { process, output, log: String::new() };
+        let mut timer = Self { process, output, log: String::new(), last_sleep: String::new() };
         assert_eq!(timer.next_call(), "sleep");
         timer
     }
@@ -52,7 +54,7 @@ impl Timer {
             let line = output.map_or("1".to_owned(), |text| format!("0 {}", text.replace('\n', "\\n")));
             writeln!(self.process.stdin.as_mut().unwrap(), "{line}").unwrap();
             match self.next_call().as_str() {
-                "sleep" => return,
+                call if call.starts_with("sleep") => return call.clone_into(&mut self.last_sleep),
                 call => output = answer(call),
             }
         }

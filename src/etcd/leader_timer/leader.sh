@@ -25,7 +25,7 @@ judge_last_return() {
 
 # Sets `goal`. Fails if there is none, or if it is too early for it.
 choose_goal() {
-  if has_passed "$SILENCE_BEFORE_REQUEST" "$all_heard_at"; then
+  if has_passed "$SILENCE_BEFORE_RESCUE" "$all_heard_at"; then
     goal=rescue
     if [ "$now" -lt "$next_rescue" ]; then
       say_not_moved 'the last rescue was less than a minute ago'
@@ -53,7 +53,7 @@ choose_goal() {
   has_passed "$TERM_AGE_BEFORE_RETURN" "$term_since" && has_route_held
 }
 
-# The request comes earlier than the move, so that the offers are there in time.
+# The request for a return comes earlier than the move, so that the offers are there in time.
 is_move_due() {
   if [ "$goal" = rescue ]; then
     has_passed "$SILENCE_BEFORE_RESCUE" "$all_heard_at"
@@ -194,17 +194,8 @@ needs_status() {
   [ "$own_name" = "$leader" ] && ! is_preferred "$own_name"
 }
 
-is_round_due() {
-  if [ "$now" -ge "$next_round" ]; then
-    return 0
-  fi
-  silence=$((now - all_heard_at))
-  [ "$silence" -ge "$SILENCE_BEFORE_REQUEST" ] && [ "$silence" -le "$SILENCE_WITH_QUICK_ROUNDS" ]
-}
-
 # Fails unless this member's request or offer is to stay.
 run_round() {
-  next_round=$((now + ROUND_INTERVAL))
   if needs_status && ! read_status; then
     return 1
   fi
@@ -228,14 +219,12 @@ while true; do
   if [ "${request%-*}" = return ]; then
     measure_loss
   fi
-  # An offer that no longer holds can't wait for the next round.
-  if [ "$own_name" != "$leader" ]; then
-    if [ -n "$unsteady_peer" ] || [ "$loss" = high ]; then
-      withdraw
-    fi
-  fi
-  if is_round_due && ! run_round; then
+  if ! run_round; then
     withdraw
   fi
-  sleep "$LISTEN_INTERVAL"
+  if has_passed "$SILENCE_BEFORE_OUTAGE" "$all_heard_at"; then
+    sleep "$OUTAGE_ROUND_INTERVAL"
+  else
+    sleep "$ROUND_INTERVAL"
+  fi
 done
