@@ -8,6 +8,7 @@ use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use etcd_lab::{Delay, Lab, LabSpec};
 
+use crate::bucket::StateBucket;
 use crate::plans::time;
 use crate::table::{median, provider_name};
 use crate::terraform::Terraform;
@@ -119,6 +120,12 @@ pub(crate) fn measure(arguments: &Arguments) -> Result<()> {
     for other in builds[1..].iter().chain([&beside]) {
         other.copy_state_from(&builds[0])?;
         other.apply()?;
+    }
+    let bucket = arguments.remote_state.then(|| StateBucket::start(&lab)).transpose()?;
+    if bucket.is_some() {
+        for (number, terraform) in builds.iter().chain([&beside]).enumerate() {
+            terraform.migrate_state(&StateBucket::backend(&number.to_string()))?;
+        }
     }
 
     for rtt in &arguments.rtt {

@@ -5,6 +5,7 @@
 //!     cargo bench --features acceptance --bench apply
 
 mod ansible;
+mod bucket;
 mod k3s;
 mod keys;
 #[path = "../memory.rs"]
@@ -44,7 +45,7 @@ struct Arguments {
     /// The version of etcd, one of those on the lab's hosts.
     #[arg(long, default_value = "3.7.5")]
     etcd: String,
-    /// The minor version of Terraform.
+    /// The minor version of Terraform, or of OpenTofu as in `opentofu-1.11`.
     #[arg(long, default_value = "1.11")]
     terraform: String,
     /// Another build of the provider. If it is given more than once, the builds run by turns.
@@ -62,6 +63,9 @@ struct Arguments {
     /// The program of the provider Ferlab-Ste-Justine/etcd, which then writes the same keys.
     #[arg(long, requires = "keys")]
     peer: Option<PathBuf>,
+    /// Keep the states in a bucket on loopback.
+    #[arg(long, requires = "keys")]
+    remote_state: bool,
     /// Measure a bootstrap and a run without changes in place of that, beside this copy of githubixx/ansible-role-etcd.
     #[arg(long, conflicts_with_all = ["hosts", "at_most", "plans", "keys"])]
     ansible_role: Option<PathBuf>,

@@ -16,15 +16,20 @@ const PLAN_ARGUMENTS: [&str; 4] = ["plan", "-detailed-exitcode", "-input=false",
 pub(crate) struct Terraform<'a> {
     lab: &'a Lab,
     program: PathBuf,
+    /// Where this program looks for providers by default.
+    registry: &'static str,
     dir: TempDir,
 }
 
 impl<'a> Terraform<'a> {
     /// A fresh directory with `configuration` as its `main.tf`, and `provider` in a filesystem mirror beside it.
     pub(crate) fn new(lab: &'a Lab, minor: &str, provider: &Path, configuration: &str) -> Result<Self> {
-        let program = cache_dir().join("terraform").join(minor).join("terraform");
+        let (program, registry) = match minor.strip_prefix("opentofu-") {
+            Some(minor) => (cache_dir().join("opentofu").join(minor).join("tofu"), "registry.opentofu.org"),
+            None => (cache_dir().join("terraform").join(minor).join("terraform"), "registry.terraform.io"),
+        };
         ensure!(program.exists(), "there is no {}: run tests/setup", program.display());
-        let terraform = Self { lab, program, dir: tempfile::Builder::new().prefix("benchmark-").tempdir()? };
+        let terraform = Self { lab, program, registry, dir: tempfile::Builder::new().prefix("benchmark-").tempdir()? };
         let mirror = terraform.dir.path().join("mirror");
         terraform.install_provider("crossnet", provider)?;
         let settings = format!(
@@ -46,7 +51,8 @@ impl<'a> Terraform<'a> {
             other => other,
         };
         let package = self.dir.path().join(format!(
-            "mirror/registry.terraform.io/{namespace}/etcd/{}/linux_{architecture}",
+            "mirror/{}/{namespace}/etcd/{}/linux_{architecture}",
+            self.registry,
             env!("CARGO_PKG_VERSION")
         ));
         fs::create_dir_all(&package)?;
@@ -93,7 +99,15 @@ impl<'a> Terraform<'a> {
     }
 
     pub(crate) fn state_bytes(&self) -> Result<u64> {
-        Ok(fs::metadata(self.work_dir().join("terraform.tfstate"))?.len())
+        let output = self.command(&["state", "pull"]).output()?;
+        ensure!(output.status.success(), "terraform state pull failed");
+        Ok(output.stdout.len() as u64)
+    }
+
+    /// Moves the state into the backend that this block configures.
+    pub(crate) fn migrate_state(&self, backend: &str) -> Result<()> {
+        self.write_file("backend.tf", &format!("terraform {{\n{backend}}}\n"))?;
+        self.run(&["init", "-input=false", "-no-color", "-force-copy"])
     }
 
     /// Deletes the state, after the servers were cleaned up outside Terraform.
