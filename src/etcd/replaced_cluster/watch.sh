@@ -2,6 +2,7 @@
 # Given: cluster, domain, etc, run, data, hosts_file, peers (NAME/HOST:PORT...).
 seconds_between_rounds=2
 seconds_for_a_handshake=3
+seconds_for_a_first_start=10
 
 # Only SIGKILL ends etcd at once. The guard then refuses to start it again.
 kill_member() {
@@ -50,6 +51,8 @@ ask_unsteady_peers() {
   done
 }
 
+# A member that is about to get its data has no successor yet, and the handshakes would slow its start.
+if [ ! -d "$data/member" ]; then sleep "$seconds_for_a_first_start"; fi
 while :; do
   if [ -e "$data/member/replaced" ]; then
     kill_member
