@@ -8,7 +8,7 @@ use etcd_lab::{Lab, LabSpec};
 use crate::disasters::rollback::{rollback_hcl, save_snapshot};
 use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::{run_etcdctl, run_on};
 use crate::harness::terraform::{OPENTOFU_VERSION, Terraform};
 use crate::lab_prefix;
@@ -64,7 +64,7 @@ fn check_plans(name: &str, cli: &str) -> Result<()> {
     let (three, four) = (["a1", "b1", "c1"], ["a1", "a2", "b1", "c1"]);
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&four).start()?;
     let terraform = Terraform::new(&lab, cli)?;
-    let of = |hosts: &[&str]| Configuration::new(&lab, hosts, DEFAULT_ETCD_VERSION);
+    let of = |hosts: &[&str]| Configuration::new(&lab, hosts, ETCD_3_6);
     let certificates = "resource \"etcd_client_certificate\" \"app\" {\ncount = 3\ncluster = etcd_cluster.main\n}\n";
     let name = "output \"name\" { value = yamldecode(etcd_member.this[\"a1\"].configuration).name }\n";
     let with_value = |cluster: Configuration, value: &str| {
@@ -131,10 +131,10 @@ fn check_replacements(name: &str, apply: impl Fn(&Terraform<'_>) -> Result<()>) 
     let output =
         PageSection::of_page("docs/guides/teams.md", "Keys and users in a second state")?.next_block("terraform")?;
     let of_first = |hosts, keys| {
-        let cluster = Configuration::new(&lab, hosts, DEFAULT_ETCD_VERSION)?.render();
+        let cluster = Configuration::new(&lab, hosts, ETCD_3_6)?.render();
         anyhow::Ok(cluster + &output + &keys_hcl(CLUSTER_OF_THIS_STATE, "first", keys, "1"))
     };
-    let provider = Configuration::new(&lab, &[], DEFAULT_ETCD_VERSION)?.only_servers().render();
+    let provider = Configuration::new(&lab, &[], ETCD_3_6)?.only_servers().render();
     let of_second = |keys| provider.clone() + &keys_hcl("jsondecode(file(\"cluster.json\"))", "second", keys, "1");
     let publish = || second.write_file("cluster.json", &first.output_value("cluster_without_keys")?.to_string());
     first.converge(&of_first(&order[..3], 4)?)?;
@@ -183,7 +183,7 @@ fn keys_outlive_all_servers_without_a_refresh() -> Result<()> {
 fn a_new_ca_or_token_reaches_idle_resources_after_an_apply_that_ended_early() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("idle-early")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let cluster = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?;
+    let cluster = Configuration::new(&lab, &["a1"], ETCD_3_6)?;
     let text =
         |cluster: &Configuration| cluster.render() + OTHER_IDLE_HCL + &keys_hcl(CLUSTER_OF_THIS_STATE, "many", 1, "1");
     terraform.converge(&text(&cluster))?;

@@ -6,7 +6,7 @@ use etcd_lab::{Lab, LabSpec};
 use crate::disasters::lost_quorum::recovery_hcl;
 use crate::harness::codes::CommandResult;
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{eventually, member_start_times, member_status, run_etcdctl, run_on};
 use crate::harness::old_voters::{
@@ -19,7 +19,7 @@ const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 const FOUR_HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];
 
 fn configuration(lab: &Lab, hosts: &[&str]) -> Result<Configuration> {
-    Configuration::new(lab, hosts, DEFAULT_ETCD_VERSION)
+    Configuration::new(lab, hosts, ETCD_3_6)
 }
 
 fn exposed_cluster<'a>(lab: &'a Lab, configuration: &Configuration, hosts: &[&str]) -> Result<Terraform<'a>> {
@@ -86,7 +86,7 @@ fn an_upgrade_after_a_replacement_outlasts_restarts() -> Result<()> {
     write_large_values(&lab, "a1")?;
     terraform.run_with_codes("apply", &[r#"-replace=etcd_member.this["b1"]"#])?.expect_success()?;
 
-    terraform.write_file("main.tf", &plain(DEFAULT_ETCD_VERSION)?.render())?;
+    terraform.write_file("main.tf", &plain(ETCD_3_6)?.render())?;
     expect_no_warning_about_voters(terraform.run_with_codes("apply", &[])?)?;
     assert_voters_outlast_restarts(&lab, &THREE_HOSTS)?;
     terraform.assert_empty_plan()

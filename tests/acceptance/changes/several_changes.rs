@@ -4,7 +4,8 @@ use anyhow::{Result, ensure};
 use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::{Configuration, hcl_string};
-use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::etcd_version::ETCD_3_6;
+use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{eventually, member_start_times, run_on};
 use crate::lab_prefix;
 
@@ -13,7 +14,7 @@ const REPLACE_B1_OPTION: &str = r#"-replace=etcd_member.this["b1"]"#;
 
 fn config_with_snapshot_count(lab: &Lab, hosts: &[&str], count: u32) -> Result<String> {
     let option = format!(r#"{{ "snapshot-count" = "{count}" }}"#);
-    Ok(Configuration::new(lab, hosts, ETCD_VERSION)?.with_member("config", option).render())
+    Ok(Configuration::new(lab, hosts, ETCD_3_6)?.with_member("config", option).render())
 }
 
 fn assert_started_first(lab: &Lab, joined: &str) -> Result<()> {
@@ -25,7 +26,7 @@ fn assert_started_first(lab: &Lab, joined: &str) -> Result<()> {
 #[test]
 fn a_replaced_member_joins_before_the_others_restart() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("join-first")).only_hosts(&THREE_HOSTS).start()?;
-    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, ETCD_3_6)?;
     fixture.terraform.write_file("main.tf", &config_with_snapshot_count(&lab, &THREE_HOSTS, 7001)?)?;
     fixture.terraform.run_with_codes("apply", &[REPLACE_B1_OPTION])?.expect_success()?;
     // Terraform may begin an update before the delete. That restart has all three voters.
@@ -40,7 +41,7 @@ fn a_replaced_member_joins_before_the_others_restart() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restart_that_terraform_puts_before_the_join_is_refused() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("join-later")).only_hosts(&THREE_HOSTS).start()?;
-    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, ETCD_3_6)?;
     let terraform = &fixture.terraform;
     terraform.run_with_codes("destroy", &[r#"-target=etcd_member.this["b1"]"#])?.expect_success()?;
     terraform.write_file("main.tf", &config_with_snapshot_count(&lab, &THREE_HOSTS, 7001)?)?;
@@ -62,7 +63,7 @@ fn a_restart_that_terraform_puts_before_the_join_is_refused() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn two_grow_to_three_with_an_option_or_a_version() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("two-to-three")).only_hosts(&THREE_HOSTS).start()?;
-    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS[..2])?;
+    let fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS[..2], ETCD_3_6)?;
     let terraform = &fixture.terraform;
     terraform.converge(&config_with_snapshot_count(&lab, &THREE_HOSTS, 7001)?)?;
     assert_started_first(&lab, "c1")?;
@@ -75,11 +76,11 @@ fn two_grow_to_three_with_an_option_or_a_version() -> Result<()> {
 fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
     let swapped = ["a1", "b1", "b2"];
     let lab = LabSpec::standard(&lab_prefix("swap-upgrade")).only_hosts(&["a1", "b1", "b2", "c1"]).start()?;
-    let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
+    let fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, ETCD_3_6)?;
     let (terraform, both) = (&fixture.terraform, Configuration::new(&lab, &swapped, "3.7.5")?.render());
     terraform.write_file("main.tf", &both)?;
     terraform.run_with_codes("plan", &[])?.expect_refusal("changes-need-two-applies", &["`version`"])?;
-    terraform.converge(&Configuration::new(&lab, &swapped, ETCD_VERSION)?.render())?;
+    terraform.converge(&Configuration::new(&lab, &swapped, ETCD_3_6)?.render())?;
 
     // The plan of the successor refuses a `-replace` beside the other members' upgrade, before the member leaves.
     terraform.write_file("main.tf", &both)?;
@@ -88,7 +89,7 @@ fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
         .run_with_codes("apply", &[REPLACE_B1_OPTION])?
         .expect_refusal("changes-need-two-applies", &["`version` set to a release of 3.6"])?;
     ensure!(member_start_times(&lab, &swapped)? == before, "a member was restarted");
-    terraform.write_file("main.tf", &Configuration::new(&lab, &swapped, ETCD_VERSION)?.render())?;
+    terraform.write_file("main.tf", &Configuration::new(&lab, &swapped, ETCD_3_6)?.render())?;
     terraform.run_with_codes("apply", &[REPLACE_B1_OPTION])?.expect_success()?;
     terraform.converge(&both).map(drop)
 }
@@ -97,7 +98,7 @@ fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_can_not_start_is_repaired_before_another_machine_is_replaced() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("repair-first")).only_hosts(&THREE_HOSTS).start()?;
-    let protected = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_cluster("deletion_protection", "true");
+    let protected = Configuration::new(&lab, &THREE_HOSTS, ETCD_3_6)?.with_cluster("deletion_protection", "true");
     let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &protected)?;
     let terraform = &fixture.terraform;
     let with_id = |all: Configuration, host: &&str| all.with_server(host, "instance_id", hcl_string(host));

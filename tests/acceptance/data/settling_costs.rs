@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use etcd_lab::{Delay, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{move_leader_to, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
@@ -20,7 +20,7 @@ fn how_long_a_growth_takes_at_100_ms() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     let (three, five) = (["a1", "b1", "c1"], ["a1", "a2", "b1", "b2", "c1"]);
     for (title, hosts) in [("bootstrap", &three[..]), ("growth to five", &five)] {
-        terraform.write_config_and_init(&Configuration::new(&lab, hosts, DEFAULT_ETCD_VERSION)?.render())?;
+        terraform.write_config_and_init(&Configuration::new(&lab, hosts, ETCD_3_6)?.render())?;
         let began_at = Instant::now();
         terraform.start_in_background(&["apply", "-auto-approve", "-input=false"])?.wait()?.ok()?;
         eprintln!("{title}: {:.1?}", began_at.elapsed());
@@ -39,7 +39,7 @@ fn how_long_a_growth_takes_at_100_ms() -> Result<()> {
 fn settling_spares_a_gigabyte_on_a_thin_line() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("settle-thin")).only_hosts(&hosts).start()?;
-    let terraform = ClusterFixture::bootstrap_with_version(&lab, &hosts, DEFAULT_ETCD_VERSION)?.terraform;
+    let terraform = ClusterFixture::bootstrap_with_version(&lab, &hosts, ETCD_3_6)?.terraform;
     let fill = "head -c 750000 /dev/urandom | base64 -w 0 >/root/value
         for n in $(seq 1000); do etcdctl-main --command-timeout=1m put /large/$n </root/value >/dev/null || exit; done";
     run_on(&lab, "a1", fill)?;
@@ -53,7 +53,7 @@ fn settling_spares_a_gigabyte_on_a_thin_line() -> Result<()> {
         run_etcdctl(&lab, "b1", &format!("endpoint status -w fields | sed -n 's/^\"{field}\" : //p' | tail -n 1"))
     };
     let (term, index) = (status("RaftTerm")?, status("RaftIndex")?.parse::<u64>()?);
-    terraform.converge(&Configuration::new(&lab, &["a1", "b1", "c1"], DEFAULT_ETCD_VERSION)?.render())?;
+    terraform.converge(&Configuration::new(&lab, &["a1", "b1", "c1"], ETCD_3_6)?.render())?;
     ensure!(status("RaftIndex")?.parse::<u64>()? > index + 10_000, "the members were not settled");
     ensure!(status("RaftTerm")? == term, "an election");
     run_on(&lab, "a1", "! journalctl -u etcd-main -o cat | grep 'sending database snapshot'").map(drop)

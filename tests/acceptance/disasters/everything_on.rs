@@ -11,7 +11,7 @@ use crate::disasters::rollback::save_snapshot;
 use crate::harness::codes::CommandResult;
 use crate::harness::configuration::{Configuration, hcl_string};
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::observe::{assert_one_cluster, eventually, run_etcdctl, run_on, wait_until};
 use crate::harness::store::{S3Server, generate_age_key};
 use crate::harness::terraform::Terraform;
@@ -72,7 +72,7 @@ impl<'a> Deployment<'a> {
 
     /// Applies a cluster on `hosts`. Terraform reaches the home through the `relay`, or else directly.
     fn apply(&self, hosts: &[&str], relay: Option<&str>, more: &str) -> Result<CommandResult> {
-        let mut configuration = Configuration::new(self.lab, hosts, DEFAULT_ETCD_VERSION)?
+        let mut configuration = Configuration::new(self.lab, hosts, README_ETCD_VERSION)?
             .with_ssh("user", hcl_string("ops"))
             .with_ssh("sudo", format!("{{ password = {PASSWORD:?} }}"));
         if hosts.contains(&HOME) {
@@ -97,8 +97,8 @@ impl<'a> Deployment<'a> {
             r#"module "etcd" {{
               source          = "./modules/cluster"
               servers         = {{ {servers} }}
-              etcd_version    = "{DEFAULT_ETCD_VERSION}"
-              etcd_binary     = {{ host_path = "/opt/etcd/{DEFAULT_ETCD_VERSION}" }}
+              etcd_version    = "{README_ETCD_VERSION}"
+              etcd_binary     = {{ host_path = "/opt/etcd/{README_ETCD_VERSION}" }}
               etcd_config     = {{ log-level = "warn" }}
               leader_networks = [{:?}]
               metrics         = {{ listen = "private" }}

@@ -6,7 +6,7 @@ use etcd_lab::{Lab, LabSpec};
 use super::rollback::{rollback_hcl, save_snapshot};
 use crate::data::nospace::{member_id, raise_alarm};
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::{DEFAULT_ETCD_VERSION, TESTED_ETCD_VERSION};
+use crate::harness::etcd_version::{README_ETCD_VERSION, TESTED_ETCD_VERSION};
 use crate::harness::observe::{run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
@@ -80,7 +80,7 @@ fn an_alarm_keeps_no_lock_alive_and_a_recovery_revokes_nothing() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     let on = |hosts| {
         anyhow::Ok(
-            Configuration::new(&lab, hosts, DEFAULT_ETCD_VERSION)?
+            Configuration::new(&lab, hosts, README_ETCD_VERSION)?
                 .with_member("config", "{ enable-grpc-gateway = true }"),
         )
     };

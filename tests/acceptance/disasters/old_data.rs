@@ -6,7 +6,7 @@ use etcd_lab::{Lab, LabSpec};
 use super::rollback::{rollback_hcl, save_snapshot};
 use crate::data::nospace::raise_alarm;
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
@@ -25,7 +25,7 @@ fn request_rollback(terraform: &Terraform<'_>, base: &Configuration, file: &str)
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_alarm_that_comes_with_the_data_fails_the_apply_until_it_is_disarmed() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-alarm")).only_hosts(&["a1", "b1"]).start()?;
-    let base = Configuration::new(&lab, &lab.hosts(), DEFAULT_ETCD_VERSION)?
+    let base = Configuration::new(&lab, &lab.hosts(), README_ETCD_VERSION)?
         .with_member("config", "{ enable-grpc-gateway = true }");
     let terraform = bootstrap(&lab, &base)?;
     raise_alarm(&lab, "a1", crate::data::nospace::member_id(&lab, "b1")?, "CORRUPT")?;
@@ -50,7 +50,7 @@ fn an_alarm_that_comes_with_the_data_fails_the_apply_until_it_is_disarmed() -> R
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_plan_of_a_rollback_says_what_is_odd_about_its_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-plan")).only_hosts(&["a1"]).start()?;
-    let base = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?;
+    let base = Configuration::new(&lab, &["a1"], README_ETCD_VERSION)?;
     let terraform = bootstrap(&lab, &base)?;
     let plan = |file: &str| {
         request_rollback(&terraform, &base, file)?;
@@ -73,7 +73,7 @@ fn the_plan_of_a_rollback_says_what_is_odd_about_its_snapshot() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_does_not_begin_behind_ssh_links() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-first")).only_hosts(&["a1", "b1"]).start()?;
-    let base = Configuration::new(&lab, &lab.hosts(), DEFAULT_ETCD_VERSION)?
+    let base = Configuration::new(&lab, &lab.hosts(), README_ETCD_VERSION)?
         .with_server("a1", "outbound_only", "true")
         .with_server("a1", "peer_port", "2390");
     let terraform = bootstrap(&lab, &base)?;
@@ -88,7 +88,7 @@ fn a_rollback_does_not_begin_behind_ssh_links() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn an_interrupted_rollback_has_one_advice() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-stuck")).only_hosts(&["a1", "b1", "c1"]).start()?;
-    let base = Configuration::new(&lab, &lab.hosts(), DEFAULT_ETCD_VERSION)?;
+    let base = Configuration::new(&lab, &lab.hosts(), README_ETCD_VERSION)?;
     let terraform = bootstrap(&lab, &base)?;
     save_snapshot(&lab, &terraform, "old.db")?;
     let drop_in = "/run/systemd/system/etcd-main.service.d";
@@ -108,7 +108,7 @@ fn an_interrupted_rollback_has_one_advice() -> Result<()> {
     let without_plan = terraform.run_with_codes("plan", &[])?;
     request_rollback(&terraform, &base, "old.db")?;
     let on_all = |command: &str| {
-        let command = format!("{command} /opt/etcd/{DEFAULT_ETCD_VERSION}/etcdutl");
+        let command = format!("{command} /opt/etcd/{README_ETCD_VERSION}/etcdutl");
         lab.hosts().into_iter().try_for_each(|host| run_on(&lab, host, &command).map(drop))
     };
     on_all("mount --bind /dev/null")?;
@@ -131,7 +131,7 @@ fn an_interrupted_rollback_has_one_advice() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_without_data_takes_a_larger_quota_with_its_rollback() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-quota")).only_hosts(&["a1", "b1"]).start()?;
-    let base = Configuration::new(&lab, &lab.hosts(), DEFAULT_ETCD_VERSION)?;
+    let base = Configuration::new(&lab, &lab.hosts(), README_ETCD_VERSION)?;
     let terraform = bootstrap(&lab, &base)?;
     run_on(&lab, "a1", "for n in 1 2 3; do head -c 1000000 /dev/zero | etcdctl-main put large/$n; done")?;
     save_snapshot(&lab, &terraform, "large.db")?;

@@ -6,7 +6,7 @@ use etcd_lab::{Lab, LabSpec};
 use super::bucket::{await_first_copy, take_and_copy_snapshot};
 use super::rollback::{rollback_hcl, save_snapshot};
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::{DEFAULT_ETCD_VERSION, TESTED_ETCD_VERSION};
+use crate::harness::etcd_version::{README_ETCD_VERSION, TESTED_ETCD_VERSION};
 use crate::harness::observe::{member_start_times, run_on};
 use crate::harness::store::{S3Server, SECRET_ACCESS_KEY, credentials_hcl};
 use crate::harness::terraform::Terraform;
@@ -49,7 +49,7 @@ fn unencrypted_copies_and_mistaken_options_block_no_emergency() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     let meant = store.snapshots_hcl(&credentials_hcl(SECRET_ACCESS_KEY));
     let unmeant = meant.replace("plaintext = true, ", "");
-    let base = Configuration::new(&lab, &HOSTS, DEFAULT_ETCD_VERSION)?;
+    let base = Configuration::new(&lab, &HOSTS, README_ETCD_VERSION)?;
     terraform.converge(&base.clone().with_member("snapshots", &meant).render())?;
     save_snapshot(&lab, &terraform, "good.db")?;
 

@@ -10,7 +10,8 @@ pub(crate) mod believed_lost;
 
 use super::reconnect::RECONNECT_ATTRIBUTE;
 use crate::harness::configuration::{Configuration, hcl_string};
-use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
+use crate::harness::etcd_version::ETCD_3_6;
+use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{eventually, move_leader_to, run_etcdctl, wait_until};
 use crate::harness::writer::Writer;
 use crate::lab_prefix;
@@ -32,7 +33,7 @@ fn tcp_retries2(lab: &Lab, host: &str) -> Result<String> {
 
 /// A cluster without the service that closes silent connections.
 fn config_without_reconnect(lab: &Lab, retries: Option<u8>) -> Result<Configuration> {
-    let configuration = Configuration::new(lab, &THREE_HOSTS, ETCD_VERSION)?.with_cluster(RECONNECT_ATTRIBUTE, "false");
+    let configuration = Configuration::new(lab, &THREE_HOSTS, ETCD_3_6)?.with_cluster(RECONNECT_ATTRIBUTE, "false");
     Ok(match retries {
         Some(number) => configuration.with_member("tcp_retries2", number.to_string()),
         None => configuration,
@@ -83,8 +84,7 @@ fn a_member_joins_while_the_service_reconnects_the_first_peer() -> Result<()> {
 fn check_join_with_lagging_peer(name: &str, closes_connections: &str) -> Result<()> {
     let four = ["a1", "b1", "b2", "c1"];
     let lab = LabSpec::standard(&lab_prefix(name)).only_hosts(&four).start()?;
-    let three =
-        Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.with_cluster(RECONNECT_ATTRIBUTE, closes_connections);
+    let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_3_6)?.with_cluster(RECONNECT_ATTRIBUTE, closes_connections);
     let mut fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &three)?;
     move_leader_to(&lab, &THREE_HOSTS, "b1")?;
     let add = "member add b2 --learner --peer-urls https://b2.main.etcd.internal:2380";
@@ -100,7 +100,7 @@ fn check_join_with_lagging_peer(name: &str, closes_connections: &str) -> Result<
     lab.forget_connections("A")?;
     // Within the same second, etcd would give it the ID that was just removed.
     eventually("the learner is added again", || run_etcdctl(&lab, "b1", add).map(|_| true))?;
-    let grown = Configuration::new(&lab, &four, ETCD_VERSION)?.with_cluster(RECONNECT_ATTRIBUTE, closes_connections);
+    let grown = Configuration::new(&lab, &four, ETCD_3_6)?.with_cluster(RECONNECT_ATTRIBUTE, closes_connections);
     fixture.terraform.write_file("main.tf", &grown.render())?;
     fixture.terraform.apply()?;
     fixture.member_hosts = four.to_vec();

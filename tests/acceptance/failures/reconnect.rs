@@ -9,7 +9,7 @@ use etcd_lab::{Delay, HostQuirk, Lab, LabSpec, System};
 use super::half_open::CLOSE_STALE_CONNECTIONS_SCRIPT;
 use crate::data::low_resources::{FILL_DATABASE_COMMANDS, SHORT_LOG_CONFIG};
 use crate::harness::configuration::{Configuration, hcl_string};
-use crate::harness::etcd_version::VERSION_WITH_ANY_SOURCE;
+use crate::harness::etcd_version::{ETCD_3_6, README_ETCD_VERSION};
 use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{
     assert_no_leftovers, eventually, member_start_times, move_leader_to, run_etcdctl, run_on, wait_until,
@@ -56,7 +56,7 @@ fn reconnect_service_runs(lab: &Lab, host: &str) -> Result<bool> {
 #[test]
 fn a_member_reconnects_by_itself_and_toggling_the_service_restarts_none() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect")).only_hosts(&HOSTS).start()?;
-    let on_by_default = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let on_by_default = Configuration::new(&lab, &HOSTS, ETCD_3_6)?;
     let terraform = ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &on_by_default)?.terraform;
     let before = member_start_times(&lab, &HOSTS)?;
     move_leader_to(&lab, &HOSTS, "b1")?;
@@ -82,7 +82,7 @@ fn a_leader_reconnects_under_openrc_with_busybox() -> Result<()> {
     let lab =
         LabSpec::standard(&lab_prefix("reconnect-rc")).only_hosts(&HOSTS).with_system("a1", System::OpenRc).start()?;
     lab.apply_quirk("a1", HostQuirk::Busybox)?;
-    let fixture = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let fixture = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, ETCD_3_6)?;
     let writer = Writer::start(&lab, &HOSTS)?;
     move_leader_to(&lab, &HOSTS, "a1")?;
     assert_member_reconnects(&lab, "a1")?;
@@ -100,7 +100,7 @@ fn a_leader_reconnects_under_openrc_with_busybox() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_reconnects_over_ipv6() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-6")).only_hosts(&HOSTS).dual_stack().start()?;
-    let mut configuration = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let mut configuration = Configuration::new(&lab, &HOSTS, ETCD_3_6)?;
     for host in HOSTS {
         let addresses = lab.ipv6(host)?.context("no IPv6 addresses")?;
         configuration = configuration
@@ -143,7 +143,7 @@ const IDLE_OBSERVATION_MS: u64 = 12_000;
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn idle_connections_of_other_programs_to_the_peer_port_survive() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-other")).only_hosts(&["a1", "a2"]).start()?;
-    let _scene = ClusterFixture::bootstrap_with_version(&lab, &["a1"], VERSION_WITH_ANY_SOURCE)?;
+    let _scene = ClusterFixture::bootstrap_with_version(&lab, &["a1"], ETCD_3_6)?;
     run_on(&lab, "a2", "systemd-run -q systemd-socket-activate --accept --listen=2380 sleep 600")?;
     eventually("a2 listens", || Ok(!run_on(&lab, "a2", "ss -Hltn sport = :2380")?.is_empty()))?;
     let far = lab.private_address("a2")?;
@@ -171,8 +171,7 @@ impl Drop for FrozenDisk<'_> {
 fn a_transfer_to_a_stalled_disk_survives() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-disk")).only_hosts(&HOSTS).start()?;
     lab.mount_slow_disk("c1", "/var/lib/etcd-members", 100_000)?;
-    let configuration =
-        Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?.with_member("config", SHORT_LOG_CONFIG);
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_3_6)?.with_member("config", SHORT_LOG_CONFIG);
     let fixture =
         ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &configuration.with_cluster("election_timeout", "1000"))?;
     move_leader_to(&lab, &HOSTS, "a1")?;
@@ -216,7 +215,7 @@ const INSTALL_BROKEN_SS_SCRIPT: &str =
 fn its_peers_reconnect_a_server_that_cannot_close_connections() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-peer")).only_hosts(&HOSTS).start()?;
     run_on(&lab, "b1", INSTALL_BROKEN_SS_SCRIPT)?;
-    let _fixture = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let _fixture = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, ETCD_3_6)?;
     move_leader_to(&lab, &HOSTS, "c1")?;
     assert_member_reconnects(&lab, "b1")
 }
@@ -227,7 +226,7 @@ fn a_server_that_cannot_close_connections_gets_a_warning_and_a_clean_plan() -> R
     let lab = LabSpec::standard(&lab_prefix("reconnect-not")).only_hosts(&HOSTS).start()?;
     run_on(&lab, "a1", "mv /bin/ss /bin/hidden")?;
     run_on(&lab, "b1", INSTALL_BROKEN_SS_SCRIPT)?;
-    let configuration = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_3_6)?;
     let terraform = crate::harness::terraform::Terraform::new(&lab, "1.15")?;
     terraform.write_config_and_init(&configuration.render())?;
     let advice = ["not closed on a1", "iproute2", "tcp_retries2", RECONNECT_ATTRIBUTE];
@@ -266,7 +265,7 @@ fn the_service_follows_the_cluster_and_waits_for_a_server_that_is_down() -> Resu
     let four = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("reconnect-down")).only_hosts(&four).start()?;
     lab.set_all_link_delays(Delay::ms(5.0))?;
-    let three = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let three = Configuration::new(&lab, &HOSTS, ETCD_3_6)?;
     let terraform =
         ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &three.clone().with_cluster(RECONNECT_ATTRIBUTE, "false"))?
             .terraform;
@@ -295,10 +294,22 @@ fn the_service_follows_the_cluster_and_waits_for_a_server_that_is_down() -> Resu
     ensure!(reconnect_service_runs(&lab, "c1")?);
     ensure!(member_start_times(&lab, &HOSTS)? == before, "a member was restarted");
 
-    let grown = Configuration::new(&lab, &four, VERSION_WITH_ANY_SOURCE)?.with_server("a2", "peer_port", "2390");
+    let grown = Configuration::new(&lab, &four, ETCD_3_6)?.with_server("a2", "peer_port", "2390");
     terraform.converge(&grown.render())?;
     terraform.converge(&grown.with_cluster("election_timeout", "2500").render())?;
     let script = lab.read_file("c1", "/etc/etcd-reconnect/main")?;
     ensure!(script.contains("dport = :2390") && script.contains("limit=10000"), "{script}");
+    Ok(())
+}
+
+#[test]
+fn the_newest_etcd_reconnects_without_the_service() -> Result<()> {
+    let lab = LabSpec::standard(&lab_prefix("reconnect-itself")).only_hosts(&HOSTS).start()?;
+    let _fixture = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, README_ETCD_VERSION)?;
+    move_leader_to(&lab, &HOSTS, "a1")?;
+    for host in ["b1", "a1"] {
+        ensure!(!reconnect_service_runs(&lab, host)?);
+        assert_member_reconnects(&lab, host)?;
+    }
     Ok(())
 }

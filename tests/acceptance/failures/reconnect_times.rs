@@ -7,7 +7,7 @@ use etcd_lab::{Delay, Lab, LabSpec};
 
 use super::reconnect::{RECONNECT_ATTRIBUTE, time_recovery_from_nat_loss, write_test_key};
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::VERSION_WITH_ANY_SOURCE;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{move_leader_to, run_on, wait_until};
 use crate::lab_prefix;
@@ -39,8 +39,7 @@ fn measure_fault(name: &str, is_outbound: bool, fault: impl Fn(&Lab) -> Result<S
             false => builder.only_hosts(&HOSTS).start()?,
         };
         lab.set_all_link_delays(Delay::ms(25.0))?;
-        let mut configuration =
-            Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?.with_cluster(RECONNECT_ATTRIBUTE, switch);
+        let mut configuration = Configuration::new(&lab, &HOSTS, ETCD_3_6)?.with_cluster(RECONNECT_ATTRIBUTE, switch);
         if is_outbound {
             configuration =
                 configuration.with_server("b1", "outbound_only", "true").with_server("b1", "peer_port", "2390");
@@ -92,7 +91,7 @@ fn recovery_time_after_all_sites_are_cut_for_a_minute() -> Result<()> {
 #[ignore = "by name: tests/slow silence"]
 fn processor_time_of_the_service() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-cpu")).only_hosts(&HOSTS).start()?;
-    let _scene = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
+    let _scene = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, ETCD_3_6)?;
     // Hundredths of a second, of the shell and of the children that it has waited for.
     let used = || -> Result<f64> {
         let ticks =

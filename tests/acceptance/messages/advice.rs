@@ -6,14 +6,14 @@ use etcd_lab::{Lab, LabSpec};
 use crate::bootstrap::rebootstrap::recover_moved_aside_data;
 use crate::disasters::replaced_members::wait_for_refusal;
 use crate::harness::configuration::{Configuration, hcl_string};
-use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl, run_on};
 use crate::harness::printed_output::assert_contains_all;
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 pub(crate) const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-pub(crate) const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
+pub(crate) const ETCD_VERSION: &str = ETCD_3_6;
 const PRINT_TOKEN_COMMAND: &str =
     "terraform state show -no-color etcd_cluster.main | sed -n 's/^ *token *= *\"\\(.*\\)\"/\\1/p'";
 

@@ -6,14 +6,14 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::{assert_one_cluster, eventually, member_start_times};
 use crate::harness::printed_output::{assert_contains_all, flat_output_and_exit_code};
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
-const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
+const ETCD_VERSION: &str = ETCD_3_6;
 
 fn assert_occurs_once(text: &str, what: &str) -> Result<()> {
     let times = text.matches(what).count();

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Delay, HostQuirk, Lab, LabSpec, System};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
 use crate::harness::observe::{
     assert_no_leftovers, eventually, leader_host, member_list, member_start_times, move_leader_to, run_on,
@@ -166,10 +166,10 @@ fn a_plan_without_a_refresh_names_the_programs_that_the_timer_lacks() -> Result<
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_first_plan_names_the_programs_that_the_timer_lacks() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lead-tools")).only_hosts(&["a1"]).start()?;
-    let near = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?
+    let near = Configuration::new(&lab, &["a1"], README_ETCD_VERSION)?
         .with_cluster("leader_networks", r#"["A"]"#)
         .with_member("binary", r#"{ host_path = "/usr/local/bin/etcd" }"#);
-    run_on(&lab, "a1", &format!("cp /opt/etcd/{DEFAULT_ETCD_VERSION}/etcd /usr/local/bin/; mv /bin/ss /bin/hidden"))?;
+    run_on(&lab, "a1", &format!("cp /opt/etcd/{README_ETCD_VERSION}/etcd /usr/local/bin/; mv /bin/ss /bin/hidden"))?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.write_config_and_init(&near.render())?;
     terraform.checker.allow_degraded_on(TOOLS_MISSING_CODE);

@@ -175,7 +175,7 @@ impl Recording {
         }
         super::every_variable_is_set(self.0.path())?;
         // The golden files have the paths and options of one version.
-        if crate::harness::etcd_version::TESTED_ETCD_VERSION != crate::harness::etcd_version::DEFAULT_ETCD_VERSION {
+        if crate::harness::etcd_version::TESTED_ETCD_VERSION != crate::harness::etcd_version::README_ETCD_VERSION {
             return Ok(());
         }
         let (all, parts) = (sent(self.0.path())?, parts()?);

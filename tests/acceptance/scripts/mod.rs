@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
@@ -196,8 +196,8 @@ fn every_variable_is_set(dir: &Path) -> Result<()> {
 fn what_runs_as_root_is_what_was_reviewed() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("scripts")).only_hosts(&["a1", "b1"]).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
-    let one = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?;
-    let two = Configuration::new(&lab, &["a1", "b1"], DEFAULT_ETCD_VERSION)?;
+    let one = Configuration::new(&lab, &["a1"], README_ETCD_VERSION)?;
+    let two = Configuration::new(&lab, &["a1", "b1"], README_ETCD_VERSION)?;
     let changed = two.clone().with_member("config", "{ \"snapshot-count\" = \"5000\" }");
     terraform.write_config_and_init(&one.render())?;
     let steps = [

@@ -6,7 +6,7 @@ use etcd_lab::{FileSystem, Lab, LabSpec};
 use super::plain::{HOSTS, PlainSetup, adoption_config, assert_adopted, create_plain_cluster, import_blocks};
 use crate::disasters::lost_quorum::{WIPE_CLUSTER_SCRIPT, recovery_hcl};
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
@@ -26,15 +26,9 @@ impl<'a> ClusterToAdopt<'a> {
     fn new(lab: &'a Lab, hosts: &'a [&'a str], kind: PlainSetup) -> Result<Self> {
         let terraform = Terraform::new(lab, "1.15")?;
         make_user_cas(&terraform.work_dir())?;
-        create_plain_cluster(lab, hosts, DEFAULT_ETCD_VERSION, kind, &terraform.work_dir())?;
+        create_plain_cluster(lab, hosts, README_ETCD_VERSION, kind, &terraform.work_dir())?;
         run_etcdctl(lab, "c1", "put kept yes")?;
-        Ok(Self {
-            lab,
-            terraform,
-            hosts,
-            kind,
-            configuration: adoption_config(lab, hosts, DEFAULT_ETCD_VERSION, kind)?,
-        })
+        Ok(Self { lab, terraform, hosts, kind, configuration: adoption_config(lab, hosts, README_ETCD_VERSION, kind)? })
     }
 
     /// Writes the configuration and its imports, with etcd's metrics at the address `metrics`. a1 and b1 have the
@@ -123,7 +117,7 @@ fn one_of_three_goes_back_and_is_no_survivor() -> Result<()> {
     old.assert_adoption_is_undone(&run_on(&lab, "c1", LIST_OWNERS_SCRIPT)?)?;
 
     lab.power_off_together(&HOSTS[..2])?;
-    let alone = adoption_config(&lab, &["c1"], DEFAULT_ETCD_VERSION, PlainSetup::HandWrittenTls)?
+    let alone = adoption_config(&lab, &["c1"], README_ETCD_VERSION, PlainSetup::HandWrittenTls)?
         .with_cluster("recovery", recovery_hcl("c1", &HOSTS[..2]));
     old.terraform.write_file("main.tf", &alone.render())?;
     let state = std::fs::read_to_string(old.terraform.work_dir().join("terraform.tfstate"))?;
@@ -201,7 +195,7 @@ fn a_machine_from_the_old_image_does_not_block_a_recovery() -> Result<()> {
         "b1",
         &format!("{WIPE_CLUSTER_SCRIPT}; rm -r /etc/systemd/system/kv-store.service.d; systemctl daemon-reload"),
     )?;
-    let rest = adoption_config(&lab, &HOSTS[1..], DEFAULT_ETCD_VERSION, PlainSetup::HandWrittenTls)?
+    let rest = adoption_config(&lab, &HOSTS[1..], README_ETCD_VERSION, PlainSetup::HandWrittenTls)?
         .with_cluster("recovery", recovery_hcl("c1", &["a1"]));
     old.terraform.write_file("main.tf", &rest.render())?;
     old.terraform.run_with_codes("apply", &[])?.expect_warning("cluster-recovered", &[])?;

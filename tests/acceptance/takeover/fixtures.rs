@@ -8,7 +8,7 @@ use etcd_lab::Lab;
 use serde_json::Value;
 
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::run_on;
 use crate::harness::terraform::Terraform;
 
@@ -24,7 +24,7 @@ pub(super) fn fixture_dir(name: &str) -> PathBuf {
 /// Gives Terraform the fixture's state and configuration, with the SSH settings of this lab. Returns the configuration.
 pub(super) fn configure_from_fixture(lab: &Lab, terraform: &Terraform<'_>, release: &Path) -> Result<String> {
     let [begin, end] = PROVIDER_BLOCK_BOUNDS;
-    let ours = Configuration::new(lab, &HOSTS, DEFAULT_ETCD_VERSION)?.render();
+    let ours = Configuration::new(lab, &HOSTS, ETCD_3_6)?.render();
     let ours = &ours[ours.find(begin).context("no provider")?..ours.find(end).context("no server")?];
     let text = fs::read_to_string(release.join("main.tf"))?.replace("provider \"etcd\" {}\n", ours);
     fs::copy(release.join("terraform.tfstate"), terraform.work_dir().join("terraform.tfstate"))?;

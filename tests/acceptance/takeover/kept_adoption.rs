@@ -14,7 +14,7 @@ use super::installers::{ADOPTION_DROP_IN, assert_old_unit_stays_off};
 use super::plain::{HOSTS, PlainSetup, adoption_config, assert_adopted, create_plain_cluster, import_blocks};
 use super::upgrades::stored_attributes;
 use crate::disasters::lost_quorum::recovery_hcl;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::{
     assert_one_cluster, etcd_configuration, eventually, member_list, member_start_times, run_etcdctl, run_on,
 };
@@ -30,8 +30,8 @@ fn an_older_provider_adopts_the_kept_cluster() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("adopted-keep")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.use_provider(&std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?)?;
-    create_plain_cluster(&lab, &HOSTS, DEFAULT_ETCD_VERSION, PlainSetup::Debian, &terraform.work_dir())?;
-    let mut older = adoption_config(&lab, &HOSTS, DEFAULT_ETCD_VERSION, PlainSetup::Debian)?;
+    create_plain_cluster(&lab, &HOSTS, ETCD_3_6, PlainSetup::Debian, &terraform.work_dir())?;
+    let mut older = adoption_config(&lab, &HOSTS, ETCD_3_6, PlainSetup::Debian)?;
     older.cluster.remove("advertise_to_clients");
     let text = older.render();
     terraform.write_config_and_init(&(text.clone() + &import_blocks(&lab, &HOSTS, PlainSetup::Debian, false)?))?;
@@ -147,7 +147,7 @@ fn a_kept_cluster_that_was_adopted_is_recovered_and_grows() -> Result<()> {
     let terraform = Terraform::new(&lab, "1.15")?;
     let text = configure_from_fixture(&lab, &terraform, &kept)?;
     lab.power_off_together(&HOSTS[1..])?;
-    let mut alone = adoption_config(&lab, &HOSTS[..1], DEFAULT_ETCD_VERSION, PlainSetup::Debian)?
+    let mut alone = adoption_config(&lab, &HOSTS[..1], ETCD_3_6, PlainSetup::Debian)?
         .with_cluster("recovery", recovery_hcl("a1", &HOSTS[1..]));
     alone.cluster.remove("advertise_to_clients");
     terraform.converge(&alone.render())?;

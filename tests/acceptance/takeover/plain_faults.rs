@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use etcd_lab::{Lab, LabSpec};
 
-use crate::harness::etcd_version::TESTED_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::fingerprint::HostFingerprints;
 use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl};
 use crate::harness::terraform::Terraform;
@@ -14,7 +14,7 @@ use crate::lab_prefix;
 use crate::security::user_cas::make_user_cas;
 use crate::takeover::plain::{HOSTS, PlainSetup, adoption_config, assert_adopted, create_plain_cluster, import_blocks};
 
-const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
+const ETCD_VERSION: &str = ETCD_3_6;
 const APPLY_ARGUMENTS: [&str; 4] = ["apply", "-auto-approve", "-input=false", "-no-color"];
 
 /// The hosts' fingerprints without the members' data directories.

@@ -5,7 +5,7 @@ use etcd_lab::LabSpec;
 
 use super::plain::{HOSTS, PlainSetup, adoption_config, create_plain_cluster, import_blocks};
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
@@ -15,10 +15,10 @@ use crate::lab_prefix;
 fn an_adoption_that_was_killed_and_finished_is_undone() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("undo")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    create_plain_cluster(&lab, &HOSTS, DEFAULT_ETCD_VERSION, PlainSetup::Debian, &terraform.work_dir())?;
+    create_plain_cluster(&lab, &HOSTS, README_ETCD_VERSION, PlainSetup::Debian, &terraform.work_dir())?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
     let (cluster, before) = (assert_one_cluster(&lab, &HOSTS)?, member_list(&lab, "a1")?);
-    let text = adoption_config(&lab, &HOSTS, DEFAULT_ETCD_VERSION, PlainSetup::Debian)?.render();
+    let text = adoption_config(&lab, &HOSTS, README_ETCD_VERSION, PlainSetup::Debian)?.render();
     terraform.write_config_and_init(&(text.clone() + &import_blocks(&lab, &HOSTS, PlainSetup::Debian, false)?))?;
 
     // The state then has the old data directory, and the server has the new one.

@@ -18,7 +18,7 @@ use crate::disasters::bucket::take_and_copy_snapshot;
 use crate::disasters::rollback::rollback_hcl;
 use crate::disasters::series::{SNAPSHOTS_EXAMPLE, newest_by_the_guide};
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::{
     assert_one_cluster, etcd_configuration, eventually, leader_host, leftovers, member_start_times, move_leader_to,
     run_etcdctl, run_on,
@@ -94,7 +94,7 @@ fn a_cluster_of_an_older_provider_is_upgraded() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("upgrade")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.use_provider(&old)?;
-    let configuration = Configuration::new(&lab, &HOSTS, DEFAULT_ETCD_VERSION)?;
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_3_6)?;
     terraform.write_config_and_init(&configuration.render())?;
     let text = if terraform.run(&["providers", "schema", "-json"])?.ok()?.contains("etcd_key_prefix") {
         configuration.with_cluster("leader_networks", r#"["B"]"#).render()
@@ -124,7 +124,7 @@ fn the_copies_of_an_older_provider_keep_their_names() -> Result<()> {
     terraform.set_environment("ETCD_AGE_IDENTITY", &identity);
     let s3 =
         format!("{}, keep = 1, compress = true, age_recipients = [{recipient:?}]", credentials_hcl(SECRET_ACCESS_KEY));
-    let configuration = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?
+    let configuration = Configuration::new(&lab, &["a1"], ETCD_3_6)?
         .with_provider("s3", store.provider_hcl())
         .with_member("snapshots", store.snapshots_hcl(&s3).replace("{ schedule", "{ keep = 1, schedule"));
     terraform.use_provider(&old)?;
@@ -161,7 +161,7 @@ fn a_shrunk_cluster_of_an_older_provider_outlasts_restarts() -> Result<()> {
     let old = std::env::var("OLD_PROVIDER").context("OLD_PROVIDER names no program")?;
     let lab = LabSpec::standard(&lab_prefix("upgrade-voters")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let text = |hosts| anyhow::Ok(Configuration::new(&lab, hosts, DEFAULT_ETCD_VERSION)?.render());
+    let text = |hosts| anyhow::Ok(Configuration::new(&lab, hosts, ETCD_3_6)?.render());
     terraform.use_provider(&old)?;
     old_voters::bootstrap_with_late_member(&lab, &terraform, &text(&HOSTS)?, &HOSTS)?;
     old_voters::write_large_values(&lab, "a1")?;
@@ -185,7 +185,7 @@ fn a_cluster_that_an_older_provider_left_to_a_power_cut_is_repaired() -> Result<
         let lab = LabSpec::standard(&lab_prefix("upgrade-cut")).only_hosts(&HOSTS);
         let lab = lab.with_disk_on_all(FileSystem::Xfs).with_disk("a1", FileSystem::Ext4).start()?;
         let terraform = Terraform::new(&lab, "1.15")?;
-        let mut configuration = Configuration::new(&lab, &HOSTS, DEFAULT_ETCD_VERSION)?;
+        let mut configuration = Configuration::new(&lab, &HOSTS, ETCD_3_6)?;
         terraform.use_provider(&old)?;
         terraform.write_config_and_init(&configuration.render())?;
         terraform.apply()?;

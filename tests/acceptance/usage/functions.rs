@@ -5,7 +5,7 @@ use etcd_lab::LabSpec;
 
 use crate::harness::configuration::Configuration;
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::observe::{eventually, run_on};
 use crate::harness::terraform::{TERRAFORM_VERSIONS, Terraform};
 use crate::lab_prefix;
@@ -67,7 +67,7 @@ fn results_are_in_the_plan_that_creates_the_servers() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("fn-plan")).only_hosts(&["a1", "b1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     let configuration =
-        Configuration::new(&lab, &["a1", "b1"], DEFAULT_ETCD_VERSION)?.with_server("b1", "network", "\"a\"");
+        Configuration::new(&lab, &["a1", "b1"], README_ETCD_VERSION)?.with_server("b1", "network", "\"a\"");
     let outputs = r#"
 locals { servers = { a1 = etcd_server.a1, b1 = etcd_server.b1 } }
 output "cluster" { value = provider::etcd::initial_cluster(local.servers, "a1") }

@@ -5,7 +5,7 @@ use etcd_lab::LabSpec;
 
 use crate::harness::configuration::Configuration;
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{member_start_times, run_on};
 use crate::harness::terraform::Terraform;
@@ -48,7 +48,7 @@ fn an_accepted_warning_shows_only_if_its_cause_changes() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn the_first_plan_refuses_what_the_configuration_decides() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("decided")).only_hosts(&["a1"]).start()?;
-    let base = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?;
+    let base = Configuration::new(&lab, &["a1"], README_ETCD_VERSION)?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.write_config_and_init(&base.render())?;
     let mut missed = Vec::new();
@@ -70,9 +70,9 @@ fn the_first_plan_refuses_what_the_configuration_decides() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_roll_logs_the_events_that_the_guide_shows() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("progress")).only_hosts(&HOSTS).start()?;
-    let mut terraform = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, DEFAULT_ETCD_VERSION)?.terraform;
+    let mut terraform = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, README_ETCD_VERSION)?.terraform;
     let changed =
-        Configuration::new(&lab, &HOSTS, DEFAULT_ETCD_VERSION)?.with_member("config", "{ snapshot-count = 20000 }");
+        Configuration::new(&lab, &HOSTS, README_ETCD_VERSION)?.with_member("config", "{ snapshot-count = 20000 }");
     terraform.write_file("main.tf", &changed.render())?;
     terraform.set_environment("TF_LOG_PROVIDER", "info");
     let log = terraform.run_with_codes("apply", &[])?.expect_success()?.output.stderr;
@@ -108,7 +108,7 @@ fn a_restart_without_a_voter_to_spare_says_that_writes_stop() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("writes-stop")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     for voters in 1..=HOSTS.len() {
-        let usual = Configuration::new(&lab, &HOSTS[..voters], DEFAULT_ETCD_VERSION)?;
+        let usual = Configuration::new(&lab, &HOSTS[..voters], README_ETCD_VERSION)?;
         terraform.write_config_and_init(&usual.render())?;
         terraform.apply()?;
         let changed = usual.with_cluster("tls", "{ ca_rotation = \"2\", revoked = [\"5d1c\"] }");

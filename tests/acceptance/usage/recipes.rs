@@ -5,7 +5,7 @@ use etcd_lab::{Lab, LabSpec, cache_dir};
 
 use super::production::{module_work_dir, readme_usage_hcl};
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::fixture::ClusterFixture;
 use crate::harness::observe::{eventually, run_etcdctl, run_on};
 use crate::harness::printed_output::assert_contains_all;
@@ -57,7 +57,7 @@ fn the_modules_client_and_a_generated_password_log_in() -> Result<()> {
     }
     let put = |key: &str| {
         terraform.run_shell(&format!(
-            "{}/etcd/{DEFAULT_ETCD_VERSION}/etcdctl --endpoints=https://203.0.113.11:2379 \
+            "{}/etcd/{README_ETCD_VERSION}/etcdctl --endpoints=https://203.0.113.11:2379 \
              --cacert=ca --cert=certificate --key=private_key put {key} 1",
             cache_dir().display()
         ))

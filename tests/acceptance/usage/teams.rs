@@ -9,7 +9,7 @@ use etcd_lab::{LabSpec, private_key_file};
 use crate::harness::background_server::BackgroundServer;
 use crate::harness::configuration::Configuration;
 use crate::harness::doc_page::PageSection;
-use crate::harness::etcd_version::{DEFAULT_ETCD_VERSION, README_ETCD_VERSION};
+use crate::harness::etcd_version::README_ETCD_VERSION;
 use crate::harness::observe::{assert_one_cluster, eventually, run_etcdctl, run_on};
 use crate::harness::terraform::{PROVIDER_BINARY, Terraform};
 use crate::harness::user::{FreshUser, stdout_of};
@@ -57,7 +57,7 @@ fn the_readme_applies_with_a_locked_key_in_an_agent() -> Result<()> {
 fn a_wrong_user_is_reported_as_a_refused_login() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("wrong-user")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    let wrong = Configuration::new(&lab, &["a1"], DEFAULT_ETCD_VERSION)?.only_servers().with_ssh("user", "\"ubuntu\"");
+    let wrong = Configuration::new(&lab, &["a1"], README_ETCD_VERSION)?.only_servers().with_ssh("user", "\"ubuntu\"");
     terraform.write_config_and_init(&wrong.with_server("a1", "timeouts", "{ create = \"10s\" }").render())?;
     terraform.assert_apply_fails_with(&["The SSH login to server a1 failed"])
 }
@@ -98,7 +98,7 @@ fn a_second_state_has_no_key_and_the_nightly_check_sees_a_dead_server() -> Resul
     let (first, second) = (Terraform::new(&lab, "1.15")?, Terraform::new(&lab, "1.11")?);
     let mut keys = PageSection::of_page(GUIDE_PATH, "Keys and users in a second state")?;
     let mut nightly = PageSection::of_page(GUIDE_PATH, "A nightly check")?;
-    let mut configuration = Configuration::new(&lab, &THREE_HOSTS, DEFAULT_ETCD_VERSION)?;
+    let mut configuration = Configuration::new(&lab, &THREE_HOSTS, README_ETCD_VERSION)?;
     first.converge(&(configuration.render() + &keys.next_block("terraform")? + &nightly.next_block("terraform")?))?;
     first.run_shell(&keys.next_block("shell")?)?.ok()?;
     fs::copy(first.work_dir().join("cluster.json"), second.work_dir().join("cluster.json"))?;

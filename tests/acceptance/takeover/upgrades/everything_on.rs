@@ -13,7 +13,7 @@ use super::{
 use crate::disasters::bucket::take_and_copy_snapshot;
 use crate::disasters::rollback::rollback_hcl;
 use crate::harness::configuration::{Configuration, hcl_string};
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::{
     assert_no_leftovers, assert_one_cluster, eventually, member_start_times, move_leader_to, run_etcdctl, run_on,
 };
@@ -75,7 +75,7 @@ impl<'a> Deployment<'a> {
             "{}, keep = 5, compress = true, age_recipients = [{recipient:?}]",
             credentials_hcl(SECRET_ACCESS_KEY)
         );
-        let configuration = Configuration::new(self.lab, &HOSTS, DEFAULT_ETCD_VERSION)?
+        let configuration = Configuration::new(self.lab, &HOSTS, ETCD_3_6)?
             .with_provider("s3", self.store.provider_hcl())
             .with_server(HOME, "outbound_only", "true")
             .with_server(HOME, "ssh_link", "true")
@@ -108,7 +108,7 @@ impl<'a> Deployment<'a> {
             self.lab.write_file("a1", &format!("/root/{attribute}"), text.as_bytes())?;
         }
         let get = format!(
-            "/opt/etcd/{DEFAULT_ETCD_VERSION}/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/main/pki/client-ca.crt \
+            "/opt/etcd/{ETCD_3_6}/etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/main/pki/client-ca.crt \
              --cert=/root/certificate_pem --key=/root/private_key_pem get /app/motd"
         );
         Ok(self.lab.exec("a1", &get)?.success())

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use etcd_lab::Lab;
 
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::run_on;
 use crate::takeover::fixtures::restore_server_files;
 
@@ -63,7 +63,7 @@ pub(super) fn restore(lab: &Lab, fixture: &Path, snapshot: &[u8]) -> Result<()> 
         lab.write_file(host, "/root/kept.db", snapshot)?;
         run_on(lab, host, SET_UP_SERVER)?;
         lab.trust_host_key(host)?;
-        run_on(lab, host, &format!("etcd=/opt/etcd/{DEFAULT_ETCD_VERSION}; {RESTORE_DATA_AND_START}"))?;
+        run_on(lab, host, &format!("etcd=/opt/etcd/{ETCD_3_6}; {RESTORE_DATA_AND_START}"))?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use etcd_lab::LabSpec;
 use super::HOSTS;
 use crate::disasters::rollback::save_snapshot;
 use crate::harness::configuration::Configuration;
-use crate::harness::etcd_version::DEFAULT_ETCD_VERSION;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::{etcd_configuration, member_start_times, run_etcdctl, run_on};
 use crate::harness::terraform::{PROVIDER_BINARY, Terraform};
 use crate::harness::writer::Writer;
@@ -19,7 +19,7 @@ fn a_restored_cluster_restarts_once_if_it_begins_to_compact() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("upgrade-restored")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     terraform.use_provider(&old)?;
-    let configuration = Configuration::new(&lab, &HOSTS, DEFAULT_ETCD_VERSION)?;
+    let configuration = Configuration::new(&lab, &HOSTS, ETCD_3_6)?;
     terraform.converge(&configuration.render())?;
     run_etcdctl(&lab, "a1", "put /app/kept yes")?;
     save_snapshot(&lab, &terraform, "kept.db")?;
