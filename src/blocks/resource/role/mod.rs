@@ -177,6 +177,8 @@ impl Resource for RoleResource {
     async fn validate(&self, config: &Value) -> Diagnostics {
         let mut diagnostics = Diagnostics::new();
         permissions::parse(config.get(ROLE.permissions()), &mut diagnostics);
+        // Terraform needs many seconds for each further call with a large set.
+        diagnostics.extend(permissions::refuse_unreadable_size(&Value::Null, config.get(ROLE.permissions())));
         diagnostics
     }
 
