@@ -22,6 +22,14 @@ pub(crate) fn bastion_relay_changed(outbound_only_server: &str, relay_server: &s
     Diagnostic::refusal("bastion-relay-changed", summary, detail)
 }
 
+/// Snapshots go to a bucket without encryption. `bucket_location` is the bucket, or a path in it.
+pub(crate) fn bucket_not_encrypted(bucket_location: &str) -> Diagnostic {
+    let detail = "The plan has no `age_recipients` for this bucket, so anyone who can read it gets all keys and values of the cluster. Set \
+        `age_recipients`, and check its spelling: Terraform drops an unknown name in a nested attribute. If the snapshots are meant to be \
+        unencrypted, set `plaintext = true`.";
+    Diagnostic::refusal("bucket-not-encrypted", format!("Snapshots in {bucket_location} are not encrypted"), detail)
+}
+
 pub(crate) fn cluster_argument_incomplete(missing: &str) -> Diagnostic {
     let detail = format!(
         "`cluster` lacks {missing}, which this block needs. This step changed nothing. Pass the whole `etcd_cluster.<name>`, or copy {missing} from it \

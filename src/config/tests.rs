@@ -65,7 +65,7 @@ fn warnings() {
     let error = std::io::Error::other("<error>");
     let mut warnings = vec![
         warnings::directory_of_other_user(server, "/etc/etcd", "<owner and advice>"),
-        warnings::bucket_not_encrypted(bucket_location, Severity::Error),
+        super::refusals::bucket_not_encrypted(bucket_location),
         warnings::plaintext_copies_stay(bucket_location),
         warnings::lifetime_in_minutes("12m"),
         warnings::network_names_similar(["Home", "home"].into()),

@@ -18,19 +18,6 @@ use crate::etcd::certificates::CertificateInfo;
 use crate::plugin::diagnostics::{Diagnostic, Severity};
 use crate::plugin::path::Path;
 
-/// Snapshots go to a bucket without encryption. `bucket_location` is the bucket, or a path in it.
-pub(crate) fn bucket_not_encrypted(bucket_location: &str, severity: Severity) -> Diagnostic {
-    let detail = "The plan has no `age_recipients` for this bucket, so anyone who can read it gets all keys and values of the cluster. Set \
-        `age_recipients`, and check its spelling: Terraform drops an unknown name in a nested attribute. If the snapshots are meant to be \
-        unencrypted, set `plaintext = true`.";
-    let diagnostic = Diagnostic::warning(
-        "bucket-not-encrypted",
-        format!("Snapshots in {bucket_location} are not encrypted"),
-        detail,
-    );
-    Diagnostic { severity, ..diagnostic }
-}
-
 pub(crate) fn plaintext_copies_stay(bucket_location: &str) -> Diagnostic {
     let detail = "Only new snapshots are encrypted. The earlier ones stay readable until `keep` or `max_age` deletes them. Once an encrypted \
         snapshot is stored, delete the objects whose names end in `.db`, and their versions if the bucket keeps any.";

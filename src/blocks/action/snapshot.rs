@@ -33,7 +33,7 @@ impl SnapshotAction {
         progress: &ProgressReporter,
     ) -> Result<Diagnostics, Diagnostics> {
         // The plan may not have known the path.
-        let encryption = Diagnostics::from_iter(check_snapshot_encryption(&Value::Null, config, config));
+        let encryption = Diagnostics::from_iter(check_snapshot_encryption(&Value::Null, config));
         if encryption.has_errors() {
             return Err(encryption);
         }
@@ -121,7 +121,7 @@ impl Action for SnapshotAction {
     }
 
     async fn plan(&self, _context: &Context, config: Value) -> Diagnostics {
-        check_snapshot_encryption(&Value::Null, &config, &config).into_iter().collect()
+        check_snapshot_encryption(&Value::Null, &config).into_iter().collect()
     }
 
     async fn invoke(&self, context: &Context, config: Value, progress: &ProgressReporter) -> Diagnostics {

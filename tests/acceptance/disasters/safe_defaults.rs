@@ -43,7 +43,7 @@ fn backups_begin_at_once_and_outlast_an_apply_with_an_outdated_key() -> Result<(
 
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
-fn unencrypted_copies_and_mistaken_options_block_no_emergency() -> Result<()> {
+fn mistaken_options_block_no_emergency_and_no_refusal_blocks_a_destroy() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("spared")).only_hosts(&HOSTS).start()?;
     let store = S3Server::start(&lab)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -61,15 +61,15 @@ fn unencrypted_copies_and_mistaken_options_block_no_emergency() -> Result<()> {
         terraform.run_with_codes("plan", &[])?.expect_refusal(code, &[])?;
     }
     terraform.run_with_codes("plan", &["-destroy"])?.expect_success()?;
-    terraform
-        .write_file("main.tf", &both.with_cluster("recovery", rollback_hcl(&terraform, "good.db", &[])?).render())?;
-    terraform.run_with_codes("apply", &[])?.expect_warning("bucket-not-encrypted", &[])?;
+    let rollback = rollback_hcl(&terraform, "good.db", &[])?;
+    terraform.write_file(
+        "main.tf",
+        &mistaken.clone().with_member("snapshots", &meant).with_cluster("recovery", rollback).render(),
+    )?;
+    terraform.run_with_codes("apply", &[])?.expect_warning("option-mistaken", &[])?;
     terraform.assert_empty_plan()?;
 
-    store.set_fault("denies")?;
-    terraform.write_file("main.tf", &mistaken.with_member("snapshots", &meant).render())?;
-    let confirmed = terraform.run_with_codes("apply", &[])?.expect_success()?;
-    ensure!(!confirmed.warning_codes.contains("bucket-test-failed"), "`plaintext` needs no store: {confirmed}");
+    terraform.converge(&mistaken.with_member("snapshots", &meant).render())?;
     terraform.run_with_codes("apply", &["-replace=etcd_member.this[\"c1\"]"])?.expect_success().map(drop)
 }
 

@@ -182,7 +182,7 @@ impl Resource for MemberResource {
         ));
         diagnostics.append(self.check_ca_keys(&planned, &request.config));
         snapshots::plan_default_directory(&request.config, &mut planned);
-        diagnostics.extend(snapshots::check_encryption(&request.prior, &planned, &request.config));
+        diagnostics.extend(snapshots::check_encryption(&request.prior, &planned));
         if PrivateState::decode(&request.private).has_flag(PrivateFlag::CreateStoppedBeforeVerification) {
             // The last apply was stopped before it had verified the member, so this apply verifies it.
             planned.set(MEMBER.service(), Value::Unknown);

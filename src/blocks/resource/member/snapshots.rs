@@ -2,7 +2,7 @@
 
 pub(crate) mod warnings;
 
-use crate::blocks::snapshot::encryption_check::{check_bucket_encryption, is_recovering};
+use crate::blocks::snapshot::encryption_check::check_bucket_encryption;
 use crate::config::field::Field;
 use crate::config::model::service_attribute::ServiceState;
 use crate::config::schema::member::{BUCKET, MEMBER, MemberModel, NEVER, SCHEDULED};
@@ -51,13 +51,13 @@ pub(crate) fn plan_default_directory(config: &Value, planned: &mut Value) {
 }
 
 /// Refuses copies that go to a bucket unencrypted, and warns if unencrypted copies remain there.
-pub(crate) fn check_encryption(prior: &Value, planned: &Value, config: &Value) -> Option<Diagnostic> {
+pub(crate) fn check_encryption(prior: &Value, planned: &Value) -> Option<Diagnostic> {
     let s3 = MEMBER.snapshots().s3();
     let name = planned.get(s3.bucket());
     let location = name.as_str().map_or_else(|| "the bucket".to_owned(), |name| format!("the bucket {name}"));
     let prior_bucket = if prior.get(s3.bucket()) == name { prior.get(s3) } else { &Value::Null };
     let planned = Some(planned.get(s3)).filter(|s3| s3.as_map().is_some())?;
-    Some(check_bucket_encryption(&location, prior_bucket, planned, is_recovering(prior, config, prior_bucket))?.at(s3))
+    Some(check_bucket_encryption(&location, prior_bucket, planned)?.at(s3))
 }
 
 /// Whether the plan changes `s3` in a way that reaches the server, which `plaintext` does not.

@@ -235,7 +235,7 @@ impl Resource for SnapshotResource {
             planned.set(SNAPSHOT.id(), path);
         }
 
-        let finding = check_snapshot_encryption(&request.prior, &planned, &request.config);
+        let finding = check_snapshot_encryption(&request.prior, &planned);
         PlanResponse {
             planned,
             requires_replace: Vec::new(),
