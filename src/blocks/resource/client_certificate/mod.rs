@@ -176,6 +176,7 @@ impl Resource for ClientCertificateResource {
         }
 
         let mut diagnostics = Diagnostics::from_iter(refusal);
+        diagnostics.extend(revoke::refuse_cluster_without_servers(&request.config));
         diagnostics.extend(names::record_and_check(&self.connections, prior, &planned));
         if is_renamed(prior, &planned) {
             diagnostics.extend(revoke::plan_warning(prior, &planned));

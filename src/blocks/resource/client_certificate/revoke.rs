@@ -9,6 +9,7 @@ use crate::blocks::ownership::cluster_destroy_notes::{
 };
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::serials::{expiring_serials, hcl_to_revoke, revocation_settings};
+use crate::config::refusals;
 use crate::config::schema::certificate::CERTIFICATE;
 use crate::core::topology::ClusterName;
 use crate::etcd::certificates::ExpiringSerials;
@@ -44,6 +45,13 @@ pub(super) fn plan_warning(state: &Value, planned: &Value) -> Option<Diagnostic>
     Some(warnings::certificate_will_be_revoked(client, serials, is_name_unknown))
 }
 
+/// A delete revokes the certificates on the cluster's servers.
+pub(super) fn refuse_cluster_without_servers(config: &Value) -> Option<Diagnostic> {
+    let lacks_servers =
+        config.get(CERTIFICATE.cluster()).as_map().is_some() && config.get(CERTIFICATE.cluster().servers()).is_null();
+    lacks_servers.then(|| refusals::cluster_argument_incomplete("`servers`"))
+}
+
 fn trusted_client_cas(block: &Value) -> Option<&str> {
     let client_ca = CERTIFICATE.cluster().certificate_authorities().client();
     block.known(client_ca.trusted()).or(block.known(client_ca.certificate()))
@@ -64,6 +72,7 @@ pub(super) async fn delete(connections: &Connections, state: &Value, private: &P
     let (Some(layout), Some(servers), Some(trusted_client_cas)) =
         (layout, servers.filter(|servers: &BTreeMap<_, _>| !servers.is_empty()), cas)
     else {
+        // Only the state of an earlier build lacks them.
         let reasons = vec!["The argument `cluster` has no servers.".to_owned()];
         let lines_for_tls = &hcl_to_revoke(&serials.serials())?;
         let severity = Severity::Warning;
@@ -87,4 +96,17 @@ pub(super) async fn delete(connections: &Connections, state: &Value, private: &P
     // A destroy may fail halfway, and then the certificate must not work either.
     let revocation = target.revoke(serials).await.filter(|_| !cluster_goes)?;
     revocation.diagnostic(&client_name(state), if may_miss_servers { Severity::Warning } else { Severity::Error })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_known_cluster_without_servers_is_refused() {
+        let code = |cluster: Value| refuse_cluster_without_servers(&Value::object([("cluster", cluster)]))?.code;
+        assert_eq!(code(Value::object([("servers", Value::Null)])), Some("cluster-argument-incomplete"));
+        assert_eq!(code(Value::object([("servers", Value::Unknown)])), None);
+        assert_eq!(code(Value::Unknown), None);
+    }
 }
