@@ -25,6 +25,7 @@ pub(crate) mod removal;
 mod restored_leases;
 pub(crate) mod service;
 mod snapshot_now;
+mod stale_alarms;
 mod unknown_voters;
 pub(crate) mod versions;
 

@@ -46,6 +46,8 @@ pub(crate) struct MemberApplyOutcome {
     pub has_untested_bucket: bool,
     /// Why the server could not write to its bucket, if that did not stop the apply.
     pub bucket_test_failure: Option<String>,
+    /// Whether the alarm `CORRUPT` is raised for a member that the cluster does not list.
+    pub has_stale_corrupt_alarm: bool,
 }
 
 impl MemberApplyContext<'_> {

@@ -6,6 +6,8 @@ use std::sync::OnceLock;
 use tokio::sync::Notify;
 
 use super::diagnostics::{apply_error_diagnostic, moved_peers_not_dialed_warning, other_members_not_verified_warning};
+use super::health_checks::MemberHealthChecks;
+use super::refusals;
 use super::schema::MemberModel;
 use super::snapshots::warnings as bucket_warnings;
 use super::state::state_after_apply;
@@ -75,25 +77,25 @@ impl MemberResource {
         }
     }
 
+    /// No apply ends silently with an alarm. After a start from old data, an inherited `CORRUPT` is an error: only the
+    /// user can know whose data it is.
     async fn alarm_warnings_after_apply(
         &self,
         change: &DecodedApplyRequest<'_>,
         context: &MemberApplyContext<'_>,
         outcome: &MemberApplyOutcome,
     ) -> Diagnostics {
-        match context.etcd_client() {
-            // An initial member without a quorum can't report alarms yet.
-            Ok(etcd_client) if outcome.responded_with_quorum || !context.plan.verify_peer_connections => {
-                Box::pin(self.disarm_stale_alarms_and_warn(
-                    &change.decoded_member,
-                    etcd_client,
-                    outcome.status.as_ref(),
-                    change.starts_from_old_data(),
-                ))
-                .await
-            }
-            _ => Diagnostics::new(),
+        let decoded_member = &change.decoded_member;
+        if outcome.has_stale_corrupt_alarm && change.starts_from_old_data() {
+            return refusals::alarm_inherited(&change.member().cluster.name, &change.member().server).into();
         }
+        let (Ok(etcd_client), Some((api, status))) =
+            (context.etcd_client(), Box::pin(context.status_with_alarms(outcome)).await)
+        else {
+            return Diagnostics::new();
+        };
+        let checks = MemberHealthChecks { connections: &self.connections, decoded_member, etcd_client };
+        Box::pin(checks.warnings_from_member_status(&api, &status)).await
     }
 }
 

@@ -1,14 +1,9 @@
-//! A cluster whose database is as large as its quota takes no writes. The plan compares both, and no apply ends
-//! silently with an alarm.
+//! A cluster whose database is as large as its quota takes no writes. The plan compares both.
 
-use std::collections::BTreeSet;
-
-use super::health_checks::MemberHealthChecks;
 use super::refusals;
 use super::{DecodedMember, ETCD_QUERY_TIMEOUT, MemberResource, REFRESH_TIMEOUT, decode_member};
 use crate::blocks::snapshot::planned_restore;
 use crate::config::schema::member::MEMBER;
-use crate::etcd::api::{Alarm, Status};
 use crate::etcd::config::{QUOTA_OPTION, effective_quota_bytes};
 use crate::etcd::restore::can_bump_revision;
 use crate::etcd::version::Version;
@@ -78,43 +73,5 @@ impl MemberResource {
         };
         let size_is_of_snapshot_to_restore = false;
         (quota <= size_bytes).then_some(refusals::quota_below_size(quota, size_bytes, size_is_of_snapshot_to_restore))
-    }
-
-    /// The warnings about the alarms that are raised at the end of a change. Disarms `NOSPACE` alarms of members that
-    /// are no longer listed. `status` is the member's last status, if the change queried it. After a start from old
-    /// data, a `CORRUPT` alarm of such a member is an error: only the user can know whose data it is.
-    pub(super) async fn disarm_stale_alarms_and_warn(
-        &self,
-        decoded_member: &DecodedMember,
-        etcd_client: &EtcdClient<'_>,
-        status: Option<&Status>,
-        starts_from_old_data: bool,
-    ) -> Diagnostics {
-        if status.is_some_and(|status| status.errors.is_empty()) {
-            return Diagnostics::new();
-        }
-        let response = etcd_client.query_status(&decoded_member.member.server, ETCD_QUERY_TIMEOUT).await.ok();
-        let Some((api, status)) = response.filter(|(_, status)| status.has_leader() && !status.errors.is_empty())
-        else {
-            return Diagnostics::new();
-        };
-        // A snapshot carries the alarms of its cluster's members, and nothing else would disarm them. etcd raises
-        // another if a database is still full.
-        if let (Ok(alarms), Ok(members)) = tokio::join!(api.alarms(ETCD_QUERY_TIMEOUT), api.members(ETCD_QUERY_TIMEOUT))
-        {
-            let listed: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
-            for (id, alarm) in alarms {
-                if alarm == Alarm::Corrupt && starts_from_old_data && !listed.contains(&id) {
-                    let member = &decoded_member.member;
-                    return refusals::alarm_inherited(&member.cluster.name, &member.server).into();
-                }
-                if alarm == Alarm::NoSpace && !listed.contains(&id) {
-                    // If that fails, the warning names the alarm.
-                    api.disarm_alarm(id, alarm, ETCD_QUERY_TIMEOUT).await.ok();
-                }
-            }
-        }
-        let checks = MemberHealthChecks { connections: &self.connections, decoded_member, etcd_client };
-        checks.warnings_from_member_status(&api, &status).await
     }
 }

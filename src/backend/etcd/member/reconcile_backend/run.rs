@@ -49,6 +49,7 @@ impl MemberApplyContext<'_> {
         if let Some(old_machine) = &self.plan.possible_old_machine {
             Box::pin(self.revoke_old_machine(old_machine, &outcome)).await;
         }
+        outcome.has_stale_corrupt_alarm = Box::pin(self.disarm_stale_alarms(&outcome)).await;
         Ok(outcome)
     }
 
@@ -223,6 +224,7 @@ impl MemberApplyContext<'_> {
             earlier_cluster_snapshot_url: backend.earlier_cluster_snapshot_url.lock().clone(),
             has_untested_bucket: reconciled.has_untested_bucket,
             bucket_test_failure: None,
+            has_stale_corrupt_alarm: false,
         }
     }
 }
