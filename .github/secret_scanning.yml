@@ -1,5 +1,4 @@
 # These fixtures hold disposable private keys: those of lab servers that no longer exist, and input for a parser.
 paths-ignore:
-  - "tests/protocol/states/**"
-  - "tests/acceptance/k3s/kept*/**"
+  - "tests/fixtures/**"
   - "tests/fuzz/seeds/**"

@@ -13,7 +13,8 @@ use crate::process::during_plan;
 
 /// The attributes of a member in a state that has its whole `cluster`.
 fn member() -> Json {
-    let state: Json = serde_json::from_str(include_str!("states/schema-0/terraform.tfstate")).unwrap();
+    let state = std::fs::read_to_string(etcd_lab::Fixture::unpack("schema-0").join("terraform.tfstate")).unwrap();
+    let state: Json = serde_json::from_str(&state).unwrap();
     let members = state["resources"].as_array().unwrap().iter().find(|one| one["type"] == "etcd_member");
     members.unwrap()["instances"][0]["attributes"].clone()
 }

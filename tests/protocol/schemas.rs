@@ -78,7 +78,8 @@ async fn the_schema_has_all_that_the_release_had() {
     // Terraform lists actions and list resources from 1.14 on.
     let printed = workspace.run_terraform_version("1.15", &["providers", "schema", "-json"]).await;
     let now: Json = serde_json::from_slice(&printed.stdout).unwrap_or_else(|_| panic!("{}", combined_output(&printed)));
-    let old: Json = serde_json::from_str(include_str!("states/compression/schema.json")).unwrap();
+    let old = std::fs::read_to_string(etcd_lab::Fixture::unpack("compression").join("schema.json")).unwrap();
+    let old: Json = serde_json::from_str(&old).unwrap();
     let of_provider = |all: &Json| all["provider_schemas"]["registry.terraform.io/crossnet/etcd"].clone();
     assert_eq!(breaking_changes("", &of_provider(&old), &of_provider(&now)), DOCUMENTED_BREAKS);
 }

@@ -1,12 +1,10 @@
-//! States that earlier releases wrote, in `states/<version>`: nothing of them is lost, and their plan disturbs nothing.
-//!
-//! `upgrades::a_cluster_of_an_older_provider_is_upgraded` of the acceptance tests writes such a directory.
+//! States that earlier builds wrote, in `tests/fixtures`: nothing of them is lost, and their plan disturbs nothing.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use etcd_lab::Fixture;
 use serde_json::{Value as Json, json};
 use terraform_provider_etcd::plugin::block::{Provider, Resource as _};
 use terraform_provider_etcd::plugin::codec::{decode, encode, object_type_of_attributes};
@@ -18,10 +16,10 @@ use terraform_provider_etcd::provider::provider;
 use crate::client::{client_for, summaries};
 use crate::terraform::{Workspace, combined_output};
 
-fn state_fixture_dirs() -> Vec<PathBuf> {
-    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/states");
-    let found = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let found: Vec<PathBuf> = found.filter(|path| path.is_dir()).collect();
+/// The fixtures of etcd clusters, with their names.
+fn etcd_fixtures() -> Vec<(String, Fixture)> {
+    let names = Fixture::names().into_iter().filter(|name| !name.starts_with("k3s"));
+    let found = Vec::from_iter(names.map(|name| (name.clone(), Fixture::unpack(&name))));
     assert!(!found.is_empty());
     found
 }
@@ -43,7 +41,7 @@ fn lost_value_paths(at: &str, before: &Json, after: &Json) -> Vec<String> {
 async fn nothing_of_an_older_state_is_lost() {
     let provider = provider();
     let mut client = client_for(self::provider()).await;
-    for dir in state_fixture_dirs() {
+    for (fixture, dir) in etcd_fixtures() {
         let state = std::fs::read_to_string(dir.join("terraform.tfstate")).unwrap();
         let state: Json = serde_json::from_str(&state).unwrap();
         let mut kinds = 0;
@@ -76,7 +74,7 @@ async fn nothing_of_an_older_state_is_lost() {
                     after["cluster"] = instance["attributes"]["cluster"].clone();
                 }
                 let lost = lost_value_paths(name, &instance["attributes"], &after);
-                assert!(lost.is_empty(), "{}: {lost:?}", dir.display());
+                assert!(lost.is_empty(), "{}: {lost:?}", fixture);
             }
         }
         assert!(kinds > 2);
@@ -88,8 +86,8 @@ async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_only_for_compac
     // The plan of a state with machine identities connects to its servers. Acceptance tests make those plans in the
     // lab.
     let needs_servers =
-        |dir: &PathBuf| std::fs::read_to_string(dir.join("terraform.tfstate")).unwrap().contains("machine_revision");
-    for dir in state_fixture_dirs().into_iter().filter(|dir| !needs_servers(dir)) {
+        |dir: &Fixture| std::fs::read_to_string(dir.join("terraform.tfstate")).unwrap().contains("machine_revision");
+    for (fixture, dir) in etcd_fixtures().into_iter().filter(|(_, dir)| !needs_servers(dir)) {
         let Some(workspace) = Workspace::with_provider("crossnet/etcd", Service::new(Arc::new(provider()))).await
         else {
             return;
@@ -100,7 +98,7 @@ async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_only_for_compac
         // No server is there to be observed.
         let plan = ["plan", "-refresh=false", "-no-color", "-input=false"];
         let plan = workspace.run_terraform(&plan).await;
-        let output = format!("{}: {}", dir.display(), combined_output(&plan));
+        let output = format!("{}: {}", fixture, combined_output(&plan));
         assert!(plan.status.success() && output.contains("0 to add") && output.contains("0 to destroy"), "{output}");
         // These clusters have no compaction, and get it with a restart that the plan shows.
         let begins_to_compact = output.contains("begins to compact");
@@ -108,16 +106,17 @@ async fn a_plan_for_an_older_state_replaces_nothing_and_restarts_only_for_compac
             output.lines().any(|line| line.contains("-> null") && !line.contains("cluster_carried_over"));
         assert!(output.contains("restarts") == begins_to_compact && !drops_a_value, "{output}");
         // The cluster gains attributes. Other blocks change only where their state has the whole cluster.
-        assert!(dir.ends_with("schema-0") || begins_to_compact || output.contains(" 1 to change"), "{output}");
+        assert!(fixture == "schema-0" || begins_to_compact || output.contains(" 1 to change"), "{output}");
     }
 }
 
 const MEMBER_TYPE_NAME: &str = "etcd_member";
 /// The state fixture of release 0.1.0, whose members have schema version 0.
-const OLDEST_FIXTURE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/states/0.1.0");
+const OLDEST_FIXTURE: &str = "0.1.0";
 
 fn oldest_state() -> Json {
-    serde_json::from_str(&std::fs::read_to_string(format!("{OLDEST_FIXTURE_DIR}/terraform.tfstate")).unwrap()).unwrap()
+    serde_json::from_str(&std::fs::read_to_string(Fixture::unpack(OLDEST_FIXTURE).join("terraform.tfstate")).unwrap())
+        .unwrap()
 }
 
 /// The instances of `etcd_member` in a state, which are a1, b1 and c1.
@@ -179,7 +178,7 @@ async fn a_legacy_drift_sentence_lets_a_member_join_again() {
     all[2]["attributes"]["drift"] = json!({ "/var/lib/etcd/main": "says something that no version wrote" });
     let ids = [0, 1, 2].map(|index| all[index]["attributes"]["member_id"].to_string());
     let dir = workspace.dir.path();
-    std::fs::copy(format!("{OLDEST_FIXTURE_DIR}/main.tf"), dir.join("main.tf")).unwrap();
+    std::fs::copy(Fixture::unpack(OLDEST_FIXTURE).join("main.tf"), dir.join("main.tf")).unwrap();
     std::fs::write(dir.join("terraform.tfstate"), state.to_string()).unwrap();
 
     let plan = ["plan", "-refresh=false", "-no-color", "-input=false"];

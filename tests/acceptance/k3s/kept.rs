@@ -13,10 +13,6 @@ const HOSTS: [&str; 2] = ["a1", "a2"];
 
 const AGENT_TOKEN: &str = "kept-for-agents-0123456789";
 
-fn fixture_dir(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/acceptance/k3s").join(name)
-}
-
 fn with_agent_token(lab: &Lab) -> Result<K3sConfiguration> {
     Ok(K3sConfiguration::new(lab, &HOSTS)?.with_pods().with_cluster("agent_token", hcl_string(AGENT_TOKEN)))
 }
@@ -74,9 +70,9 @@ fn write_fixture_state(lab: &Lab, terraform: &Terraform<'_>, kept: &Path) -> Res
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_k3s_cluster_is_taken_over_without_a_restart() -> Result<()> {
     let lab = k3s_lab_with_interfaces("k3s-kept", &HOSTS, &HOSTS)?;
-    start_from_fixture(&lab, &fixture_dir("kept"))?;
+    start_from_fixture(&lab, &Fixture::unpack("k3s"))?;
     let terraform = Terraform::new(&lab, "1.15")?;
-    write_fixture_state(&lab, &terraform, &fixture_dir("kept"))?;
+    write_fixture_state(&lab, &terraform, &Fixture::unpack("k3s"))?;
     let k3s = K3sConfiguration::new(&lab, &HOSTS)?.with_pods();
     terraform.write_config_and_init(&k3s.render())?;
     let before = k3s_processes(&lab, &HOSTS)?;
@@ -100,7 +96,7 @@ fn a_kept_k3s_cluster_is_taken_over_without_a_restart() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_k3s_cluster_keeps_its_agent_token() -> Result<()> {
     let lab = k3s_lab_with_interfaces("k3s-kept-token", &HOSTS, &HOSTS)?;
-    let kept = fixture_dir("kept-agent-token");
+    let kept = Fixture::unpack("k3s-agent-token");
     start_from_fixture(&lab, &kept)?;
     let terraform = Terraform::new(&lab, "1.15")?;
     write_fixture_state(&lab, &terraform, &kept)?;
@@ -130,7 +126,7 @@ fn a_kept_k3s_cluster_keeps_its_agent_token() -> Result<()> {
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_k3s_cluster_still_owns_its_files() -> Result<()> {
     let lab = k3s_lab_with_interfaces("k3s-kept-files", &HOSTS, &HOSTS)?;
-    let kept = fixture_dir("kept-files");
+    let kept = Fixture::unpack("k3s-files");
     start_from_fixture(&lab, &kept)?;
     let terraform = Terraform::new(&lab, "1.15")?;
     write_fixture_state(&lab, &terraform, &kept)?;

@@ -1,7 +1,7 @@
 //! Saves and restores what a release stored: its state, its configuration and the files on its servers.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result};
 use etcd_lab::Lab;
@@ -16,10 +16,6 @@ pub(super) const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// The text that starts the provider block in a configuration, and the text that starts the block after it.
 const PROVIDER_BLOCK_BOUNDS: [&str; 2] = ["provider \"etcd\"", "resource \"etcd_server\""];
-
-pub(super) fn fixture_dir(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/protocol/states").join(name)
-}
 
 /// Gives Terraform the fixture's state and configuration, with the SSH settings of this lab. Returns the configuration.
 pub(super) fn configure_from_fixture(lab: &Lab, terraform: &Terraform<'_>, release: &Path) -> Result<String> {

@@ -1,15 +1,13 @@
-//! A cluster that an earlier release has adopted. `tests/protocol/states/adopted` has its state and the files of its
+//! A cluster that an earlier release has adopted. The fixture `adopted` has its state and the files of its
 //! servers, also the old unit.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Lab, LabSpec};
+use etcd_lab::{Fixture, Lab, LabSpec};
 
-use super::fixtures::{
-    configure_from_fixture, fixture_dir, restore_server_files, save_server_files, save_state_fixture,
-};
+use super::fixtures::{configure_from_fixture, restore_server_files, save_server_files, save_state_fixture};
 use super::installers::{ADOPTION_DROP_IN, assert_old_unit_stays_off};
 use super::plain::{HOSTS, PlainSetup, adoption_config, assert_adopted, create_plain_cluster, import_blocks};
 use super::upgrades::stored_attributes;
@@ -88,7 +86,7 @@ const HAND_OVER_SCRIPT: &str = "set -eu
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_adopted_cluster_works_with_this_provider() -> Result<()> {
-    let kept = fixture_dir("adopted");
+    let kept = Fixture::unpack("adopted");
     let lab = LabSpec::standard(&lab_prefix("kept-adopted")).only_hosts(&HOSTS).start()?;
     let ids = start_from_fixture(&lab, &kept)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -141,7 +139,7 @@ fn a_kept_adopted_cluster_works_with_this_provider() -> Result<()> {
 #[test]
 #[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_that_was_adopted_is_recovered_and_grows() -> Result<()> {
-    let kept = fixture_dir("adopted");
+    let kept = Fixture::unpack("adopted");
     let lab = LabSpec::standard(&lab_prefix("kept-recovered")).only_hosts(&HOSTS).start()?;
     start_from_fixture(&lab, &kept)?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -8,11 +8,11 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{FileSystem, Lab, LabSpec};
+use etcd_lab::{FileSystem, Fixture, Lab, LabSpec};
 use serde_json::Value;
 use terraform_provider_etcd::plugin::private_state_format;
 
-use super::fixtures::{HOSTS, configure_from_fixture, fixture_dir, restore_server_files};
+use super::fixtures::{HOSTS, configure_from_fixture, restore_server_files};
 use super::kept_keys;
 use crate::disasters::bucket::take_and_copy_snapshot;
 use crate::disasters::rollback::rollback_hcl;
@@ -275,7 +275,7 @@ fn a_kept_cluster_with_a_prefix_a_password_and_the_leaders_timer_is_upgraded() -
 /// Restores the files that an earlier release wrote on its servers, which bootstrap the cluster once more under the
 /// same IDs. Then checks that this provider takes the cluster over.
 fn check_upgrade_from_fixture(name: &str) -> Result<()> {
-    let release = fixture_dir(name);
+    let release = Fixture::unpack(name);
     let lab =
         LabSpec::standard(&lab_prefix(&format!("kept-{:.12}", name.replace('.', "")))).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -15,7 +15,7 @@
 //! * [`Lab`]: starts all of it, operates it, takes it down.
 //! * [`offline`]: the namespace without a way out in which tests run. `required_roots`: the roots that have to be built
 //!   before that.
-//! * [`needs`] and `cache`: what a test finds on this machine. Only these two compile on systems other than Linux.
+//! * [`needs`], `cache` and [`Fixture`]: what a test finds on this machine. Only these compile on other systems too.
 
 mod cache;
 #[cfg(target_os = "linux")]
@@ -24,6 +24,7 @@ mod cgroup;
 mod command;
 #[cfg(target_os = "linux")]
 mod disk;
+mod fixture;
 #[cfg(target_os = "linux")]
 mod host_quirks;
 #[cfg(target_os = "linux")]
@@ -55,6 +56,7 @@ mod wan;
 pub use cache::cache_dir;
 #[cfg(target_os = "linux")]
 pub use command::Output;
+pub use fixture::Fixture;
 #[cfg(target_os = "linux")]
 pub use host_quirks::HostQuirk;
 #[cfg(target_os = "linux")]

@@ -12,11 +12,10 @@ use super::calls::{self, Prior};
 use crate::durations::{Block, BlockKind};
 
 static KEPT_STATES: LazyLock<[Json; 2]> = LazyLock::new(|| {
-    [
-        include_str!("../states/prefixes/terraform.tfstate"),
-        include_str!("../../acceptance/k3s/kept-files/terraform.tfstate"),
-    ]
-    .map(|state| serde_json::from_str(state).unwrap())
+    ["prefixes", "k3s-files"].map(|name| {
+        let state = std::fs::read_to_string(etcd_lab::Fixture::unpack(name).join("terraform.tfstate")).unwrap();
+        serde_json::from_str(&state).unwrap()
+    })
 });
 
 const SHA256: &str = "95415016e398beb4c2d09b42a52fd86cc30361d9f212ca79f3bf7d2b3362fbd2";

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use etcd_lab::{Lab, LabSpec};
+use etcd_lab::{Fixture, Lab, LabSpec};
 use serde_json::Value;
 
 use super::{
@@ -23,7 +23,7 @@ use crate::harness::unpacked_packages::install_package;
 use crate::harness::writer::Writer;
 use crate::lab_prefix;
 use crate::networks::outbound::{outbound_only_host, relay_host};
-use crate::takeover::fixtures::{fixture_dir, save_state_fixture};
+use crate::takeover::fixtures::save_state_fixture;
 
 const HOME: &str = "b1";
 const SNAPSHOT_DIR: &str = "var/lib/etcd-snapshots/main";
@@ -172,7 +172,7 @@ fn everything_of_an_older_provider_is_upgraded_without_a_restart() -> Result<()>
 }
 
 fn check_upgrade_from_fixture(name: &str) -> Result<()> {
-    let fixture = fixture_dir(name);
+    let fixture = Fixture::unpack(name);
     let lab = start_lab(&format!("kept-{name:.12}"))?;
     let store = S3Server::start_from(&lab, &fixture.join("store"))?;
     let deployment = Deployment::new(&lab, store, fs::read_to_string(fixture.join("age.key"))?)?;

@@ -1,2 +1,0 @@
-# Managed by Terraform.
-flannel-iface: "eth0"
