@@ -103,7 +103,7 @@ fn no_block_uses_the_code_or_the_scripts_of_another() {
             let block = entry.unwrap().path().with_extension("");
             let name = block.file_name().unwrap().to_string_lossy();
             // `invocation` is no block: it has the code that all actions share.
-            if name == "mod" || name == "invocation" {
+            if name == "invocation" {
                 continue;
             }
             for file in files.iter().filter(|file| !file.with_extension("").starts_with(&block)) {
@@ -112,7 +112,7 @@ fn no_block_uses_the_code_or_the_scripts_of_another() {
                 if file.starts_with(src.join(layer)) {
                     marks.extend([format!("../{name}/"), format!("{layer}::{{")]);
                     // In a block's directory, `super` is that block.
-                    let is_root = file.parent() == Some(&src.join(layer)) || file.ends_with("mod.rs");
+                    let is_root = file.parent() == Some(&src.join(layer));
                     marks.push(format!("{}::{name}::", if is_root { "super" } else { "super::super" }));
                 }
                 marks.retain(|mark| text.contains(mark));

@@ -74,7 +74,7 @@ fn items_by_module(dir: &Path, path: &str) -> Result<Vec<(String, Vec<Item>)>> {
     for entry in fs::read_dir(dir).with_context(|| format!("reading {}", dir.display()))? {
         let file = entry?.path();
         let inner = match file.file_stem().unwrap_or_default().to_string_lossy().as_ref() {
-            "mod" | "main" => path.to_owned(),
+            "main" => path.to_owned(),
             name => format!("{path}{name}::"),
         };
         if file.is_dir() {

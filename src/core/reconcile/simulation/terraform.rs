@@ -1,5 +1,5 @@
-//! A model of Terraform and the blocks. It refreshes and plans like `blocks/resource/member/mod.rs`,
-//! `blocks/resource/cluster/mod.rs` and `plan.rs`. It makes the calls in any order that Terraform may choose.
+//! A model of Terraform and the blocks. It refreshes and plans like `blocks/resource/member.rs`,
+//! `blocks/resource/cluster.rs` and `plan.rs`. It makes the calls in any order that Terraform may choose.
 
 mod plan;
 mod plan_checks;

@@ -145,9 +145,8 @@ fn sent(dir: &Path) -> Result<Vec<Sent>> {
     Ok(all)
 }
 
-/// insta takes the directory of a golden file from the place of this call, so all of them are in one.
 fn compare(name: &str, text: &str) {
-    insta::assert_snapshot!(name, text);
+    insta::with_settings!({ snapshot_path => "scripts/snapshots" }, { insta::assert_snapshot!(name, text) });
 }
 
 /// The first script of each title for each host, but those that an earlier step has with the same text.

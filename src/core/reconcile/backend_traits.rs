@@ -1,7 +1,7 @@
 //! The ports that several loops share: traits through which they reach etcd and the servers. Each loop adds a `Backend`
 //! for its own steps.
 //!
-#![doc = include_str!("overview.md")]
+#![doc = include_str!("backend_traits/overview.md")]
 
 mod cluster_servers;
 mod etcd_admin;

@@ -9,4 +9,4 @@ use crate::etcd::config::READ_CONFIG_FUNCTIONS;
 use crate::host::ShellFragment;
 
 const CHECK_TOKEN_AND_SET_RESTART_VARS_SCRIPT: ShellFragment =
-    ShellFragment::commands(include_str!("restart.sh"), &[READ_CONFIG_FUNCTIONS]);
+    ShellFragment::commands(include_str!("service/restart.sh"), &[READ_CONFIG_FUNCTIONS]);

@@ -62,10 +62,10 @@ pub use shell_quoting::installed_shells_for_tests;
 
 /// POSIX shell functions that make changes outlast a power cut: `sync_files`, `sync_names`, `replace_file` and
 /// `remove_files`. Every [`Script`] has them. A script that is stored on a server includes them itself.
-pub const DISK_SYNC_FUNCTIONS: &str = include_str!("disk.sh");
+pub const DISK_SYNC_FUNCTIONS: &str = include_str!("host/disk.sh");
 /// Defines the POSIX shell function `download URL FILE MIB`, which downloads a file of limited size on a server.
-pub const DOWNLOAD_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("download.sh"), &[]);
+pub const DOWNLOAD_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("host/download.sh"), &[]);
 /// POSIX shell functions that check whether a path on a server is usable: `closed_to USER PATH`, `is_noexec PATH` and
 /// `needs_other_place USUAL OTHER`.
 pub const PATH_USABILITY_SHELL_FUNCTIONS: ShellFragment =
-    ShellFragment::functions(include_str!("places.sh"), &[PRIVILEGE_FUNCTIONS]);
+    ShellFragment::functions(include_str!("host/places.sh"), &[PRIVILEGE_FUNCTIONS]);

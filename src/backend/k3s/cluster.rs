@@ -23,7 +23,7 @@ use crate::etcd::reconnect::{DesiredReconnectService, WatchedConnections};
 use crate::host::ShellFragment;
 
 const REMOVE_ADDRESS_TRANSLATION_FUNCTION: ShellFragment =
-    ShellFragment::functions(include_str!("untranslate.sh"), &[]);
+    ShellFragment::functions(include_str!("cluster/untranslate.sh"), &[]);
 
 /// How long to wait for the connection to a server that is to be observed.
 pub(crate) const OBSERVE_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -14,17 +14,17 @@ use crate::fleet::servers::warnings::earlier_data_warning;
 use crate::fleet::shell_fragments::CHOSEN_DISK_FUNCTION;
 use crate::host::{MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, ScriptOutput, ShellFragment, server_text_sanitizing};
 
-const INSTALLED_BINARY_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("installed.sh"), &[]);
+const INSTALLED_BINARY_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("k3s/installed.sh"), &[]);
 const MOVE_ASIDE_FUNCTIONS: ShellFragment =
-    ShellFragment::functions(include_str!("move_aside.sh"), &[MOUNT_FUNCTIONS, CHOSEN_DISK_FUNCTION]);
+    ShellFragment::functions(include_str!("k3s/move_aside.sh"), &[MOUNT_FUNCTIONS, CHOSEN_DISK_FUNCTION]);
 const DELETE_DATA_FUNCTIONS: ShellFragment =
-    ShellFragment::functions(include_str!("delete_data.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
-const DECLARED_FILES_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("declared_files.sh"), &[]);
-const DELETE_CREDENTIALS_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("credentials.sh"), &[]);
+    ShellFragment::functions(include_str!("k3s/delete_data.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+const DECLARED_FILES_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("k3s/declared_files.sh"), &[]);
+const DELETE_CREDENTIALS_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("k3s/credentials.sh"), &[]);
 const POD_NETWORK_FUNCTIONS: ShellFragment =
-    ShellFragment::functions(include_str!("pod_network.sh"), &[PRIVILEGE_FUNCTIONS]);
+    ShellFragment::functions(include_str!("k3s/pod_network.sh"), &[PRIVILEGE_FUNCTIONS]);
 const REMOVE_K3S_FUNCTIONS: ShellFragment = ShellFragment::functions(
-    include_str!("remove.sh"),
+    include_str!("k3s/remove.sh"),
     &[
         MOUNT_FUNCTIONS,
         INSTALLED_BINARY_FUNCTIONS,
@@ -37,7 +37,7 @@ const REMOVE_K3S_FUNCTIONS: ShellFragment = ShellFragment::functions(
     ],
 );
 const BINARY_INFO_FUNCTIONS: ShellFragment =
-    ShellFragment::functions(include_str!("program.sh"), &[binary_version::BINARY_VERSION_FUNCTIONS]);
+    ShellFragment::functions(include_str!("k3s/program.sh"), &[binary_version::BINARY_VERSION_FUNCTIONS]);
 
 /// Warns of what a script with [`REMOVE_K3S_FUNCTIONS`] or [`DECLARED_FILES_FUNCTIONS`] has left.
 fn warn_of_undeleted_data(connections: &Connections, server: &str, output: &ScriptOutput) {
@@ -64,7 +64,7 @@ pub fn cluster_config_dir(cluster: &str) -> String {
 
 /// The shell functions that detect a changed CA of k3s' external datastore: `datastore_authority` and
 /// `trusts_former FOLDER`.
-pub const DATASTORE_CA_CHANGE_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("trust.sh"), &[]);
+pub const DATASTORE_CA_CHANGE_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("k3s/trust.sh"), &[]);
 /// The shell functions that several scripts use to report facts about k3s: `tell_options`, `tell_join_token`,
 /// `tell_agent_token`, `was_removed` and `as_planned [FILE]`.
-pub const REPORT_K3S_FACTS_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("probes.sh"), &[]);
+pub const REPORT_K3S_FACTS_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("k3s/probes.sh"), &[]);

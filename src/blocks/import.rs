@@ -38,7 +38,7 @@ use crate::plugin::value::{Value, from_value};
 /// How long to wait for the connection to a server during an import.
 const IMPORT_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const READ_INSTALLED_MEMBER_SCRIPT: ShellFragment =
-    ShellFragment::commands(include_str!("read_back.sh"), &[binary_version::BINARY_VERSION_FUNCTIONS]);
+    ShellFragment::commands(include_str!("import/read_back.sh"), &[binary_version::BINARY_VERSION_FUNCTIONS]);
 
 /// A cluster as read from its servers.
 pub(crate) struct ImportedCluster {

@@ -36,9 +36,9 @@ use crate::host::{MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, ShellFragment};
 use derived_settings::MemberModel;
 
 const CREATE_USER_AND_DIRS_SCRIPT: ShellFragment =
-    ShellFragment::commands(include_str!("install/prepare.sh"), &[PRIVILEGE_FUNCTIONS]);
+    ShellFragment::commands(include_str!("member/install/prepare.sh"), &[PRIVILEGE_FUNCTIONS]);
 const PREPARE_DATA_DIR_SCRIPT: ShellFragment =
-    ShellFragment::commands(include_str!("install/prepare_data.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+    ShellFragment::commands(include_str!("member/install/prepare_data.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 
 /// A member's model, with the topology, file layout and etcd version that are derived from it.
 pub(crate) struct DecodedMember {

@@ -9,29 +9,36 @@ use crate::host::{MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, ShellFragment};
 
 /// The shell functions `whole_line FILE` and `names_another FILE TOKEN`, which read the cluster token in a file and
 /// compare it.
-pub const CLUSTER_TOKEN_FILE_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("token.sh"), &[]);
+pub const CLUSTER_TOKEN_FILE_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("shell_fragments/token.sh"), &[]);
 pub const AWAIT_FIRST_START_FUNCTIONS: ShellFragment =
-    ShellFragment::functions(include_str!("await_start.sh"), &[HAS_WAL_FUNCTION]);
+    ShellFragment::functions(include_str!("shell_fragments/await_start.sh"), &[HAS_WAL_FUNCTION]);
 pub const REPORT_FILE_AS_PROCESS_USER_FUNCTION: ShellFragment =
-    ShellFragment::functions(include_str!("process_file.sh"), &[PRIVILEGE_FUNCTIONS]);
-pub const BINARY_OWNERSHIP_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("binaries.sh"), &[]);
+    ShellFragment::functions(include_str!("shell_fragments/process_file.sh"), &[PRIVILEGE_FUNCTIONS]);
+pub const BINARY_OWNERSHIP_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("shell_fragments/binaries.sh"), &[]);
 pub const SCHEDULED_SNAPSHOT_FUNCTIONS: ShellFragment = ShellFragment::functions(
-    include_str!("scheduled_snapshots.sh"),
+    include_str!("shell_fragments/scheduled_snapshots.sh"),
     &[name::SNAPSHOT_NAME_FUNCTIONS, faults::SHELL_FUNCTIONS],
 );
-pub const REMOVE_LEADER_TIMER_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("leader_timer.sh"), &[]);
-pub const REPORT_BOOTSTRAP_PERMIT_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("permit.sh"), &[]);
-pub const REPORT_CLIENT_CERT_AND_KEY_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("lend.sh"), &[]);
+pub const REMOVE_LEADER_TIMER_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("shell_fragments/leader_timer.sh"), &[]);
+pub const REPORT_BOOTSTRAP_PERMIT_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("shell_fragments/permit.sh"), &[]);
+pub const REPORT_CLIENT_CERT_AND_KEY_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("shell_fragments/lend.sh"), &[]);
 pub const CHOSEN_DISK_FUNCTION: ShellFragment =
-    ShellFragment::functions(include_str!("chosen_disk.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
+    ShellFragment::functions(include_str!("shell_fragments/chosen_disk.sh"), &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS]);
 pub const MOVE_DATA_ASIDE_FUNCTION: ShellFragment = ShellFragment::functions(
-    include_str!("put_data_aside.sh"),
+    include_str!("shell_fragments/put_data_aside.sh"),
     &[MOUNT_FUNCTIONS, PRIVILEGE_FUNCTIONS, CHOSEN_DISK_FUNCTION],
 );
-pub const REPORT_REMOVED_DATA_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("removed_data.sh"), &[]);
-pub const TCP_RETRIES_FUNCTIONS: ShellFragment = ShellFragment::functions(include_str!("tcp_retries.sh"), &[]);
+pub const REPORT_REMOVED_DATA_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("shell_fragments/removed_data.sh"), &[]);
+pub const TCP_RETRIES_FUNCTIONS: ShellFragment =
+    ShellFragment::functions(include_str!("shell_fragments/tcp_retries.sh"), &[]);
 pub const REMOVE_MEMBER_FUNCTIONS: ShellFragment = ShellFragment::functions(
-    include_str!("remove_member.sh"),
+    include_str!("shell_fragments/remove_member.sh"),
     &[
         MOUNT_FUNCTIONS,
         PRIVILEGE_FUNCTIONS,
@@ -45,12 +52,14 @@ pub const REMOVE_MEMBER_FUNCTIONS: ShellFragment = ShellFragment::functions(
         TCP_RETRIES_FUNCTIONS,
     ],
 );
-pub const KEY_FILE_IS_COMPLETE_FUNCTION: ShellFragment = ShellFragment::functions(include_str!("whole_key.sh"), &[]);
+pub const KEY_FILE_IS_COMPLETE_FUNCTION: ShellFragment =
+    ShellFragment::functions(include_str!("shell_fragments/whole_key.sh"), &[]);
 pub const END_MEMBER_FUNCTION: ShellFragment =
-    ShellFragment::functions(include_str!("end_member.sh"), &[READ_CONFIG_FUNCTIONS]);
+    ShellFragment::functions(include_str!("shell_fragments/end_member.sh"), &[READ_CONFIG_FUNCTIONS]);
 pub const START_MEMBER_SCRIPT: ShellFragment =
-    ShellFragment::commands(include_str!("start.sh"), &[HAS_WAL_FUNCTION, END_MEMBER_FUNCTION]);
-pub const REPORT_STOPPED_UNITS_SCRIPT: ShellFragment = ShellFragment::commands(include_str!("stopped.sh"), &[]);
+    ShellFragment::commands(include_str!("shell_fragments/start.sh"), &[HAS_WAL_FUNCTION, END_MEMBER_FUNCTION]);
+pub const REPORT_STOPPED_UNITS_SCRIPT: ShellFragment =
+    ShellFragment::commands(include_str!("shell_fragments/stopped.sh"), &[]);
 
 #[cfg(target_os = "linux")]
 #[cfg(test)]
