@@ -1,5 +1,5 @@
 //! The bootstrap test on machines of the user's own, such as those of Vagrant, Lima or Multipass. It needs no lab, and
-//! no root on this machine. `tests/README.md` lists its variables.
+//! no root on this machine. `tests/trials.md` lists its variables.
 
 use std::fs;
 use std::path::Path;
