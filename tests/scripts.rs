@@ -313,8 +313,7 @@ fn the_data_directory_is_worked_in_as_its_owner() {
     });
 }
 
-/// The ignored acceptance tests, with their module paths. Leaves out those that `tests/slow` finds by their mark, and
-/// those that `tests/upgrade` runs.
+/// The ignored acceptance tests, with their module paths. Leaves out those that `tests/upgrade` runs.
 fn tests_run_only_by_name() -> Vec<String> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/acceptance");
     let entries = |dir| std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
@@ -325,13 +324,6 @@ fn tests_run_only_by_name() -> Vec<String> {
         let module = path.file_stem().unwrap().to_str().unwrap().to_owned();
         let text = std::fs::read_to_string(&path).unwrap();
         let after = text.split("#[ignore").skip(1);
-        // Those that `marked` finds.
-        let marked = |rest: &&str| {
-            ["rare-cases", "opentofu"]
-                .iter()
-                .any(|trial| rest.starts_with(&format!(" = \"in a slice: tests/slow {trial}\"]\nfn ")))
-        };
-        let after = after.filter(|rest| !marked(rest));
         let names = after.filter_map(|rest| rest.split("\nfn ").nth(1)?.split('(').next());
         names.map(|name| format!("{module}::{name}")).collect::<Vec<_>>()
     });
@@ -339,16 +331,26 @@ fn tests_run_only_by_name() -> Vec<String> {
     trials.filter(|name| !name.starts_with("upgrades::") && !name.starts_with("kubernetes::")).collect()
 }
 
+/// nextest would run nothing for a name that no test has.
+#[test]
+fn the_sets_name_acceptance_tests() {
+    let read = |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
+    let sets = read(".config/nextest.toml");
+    let names = Vec::from_iter(sets.split("test(=").skip(1).map(|rest| rest.split(')').next().unwrap()));
+    assert!(names.len() > 15, "{names:?}");
+    for name in names {
+        let (module, function) = name.rsplit_once("::").unwrap();
+        let source = read(&format!("tests/acceptance/{}.rs", module.replace("::", "/")));
+        assert!(source.contains(&format!("#[test]\nfn {function}(")), "{name} is no test, or is ignored");
+    }
+}
+
 #[test]
 fn every_slow_trial_is_in_the_nightly_run() {
     let read = |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap();
     let (slow, nightly) = (read("tests/slow"), read(".github/workflows/nightly.yml"));
     let list = slow.split("TRIAL_LIST=\"\n").nth(1).unwrap().split("\n\"\n").next().unwrap();
-    // The rare cases take too long for one job, and the slices have all of them.
-    let listed = list.lines().filter_map(|line| line.split(' ').next());
-    let listed: Vec<&str> = listed.filter(|trial| *trial != "rare-cases").collect();
-    let slices: usize = read("tests/run").split("SLICES=").nth(1).unwrap().lines().next().unwrap().parse().unwrap();
-    assert!(nightly.contains(&format!("slice: {:?}", Vec::from_iter(0..slices))));
+    let listed: Vec<&str> = list.lines().filter_map(|line| line.split(' ').next()).collect();
     let nightly = nightly.split("trial:\n").nth(1).unwrap();
     let at_night: Vec<&str> = nightly.lines().map_while(|line| line.trim().strip_prefix("- ")).collect();
     assert_eq!(listed, at_night);

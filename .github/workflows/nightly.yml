@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     env:
-      # Warnings fail `doc-links` and the slices, and each version of Rust brings new lints.
+      # Warnings fail `doc-links` and the builds of `tests/run`, and each version of Rust brings new lints.
       RUSTUP_TOOLCHAIN: 1.95.0
     strategy:
       fail-fast: false
@@ -39,9 +39,7 @@ jobs:
           - access
           - saved-plans
           - opentofu
-          - distributions
-          - versions
-          - cuts
+          - rolls
           - at-a-distance
           - far-member
           - broken-route
@@ -68,7 +66,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: sudo --preserve-env=RUSTUP_TOOLCHAIN env "PATH=$PATH" "HOME=$HOME" tests/slow ${{ matrix.trial }}
 
-  slices:
+  all:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     env:
@@ -76,13 +74,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        slice: [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11]
+        part: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - run: sudo --preserve-env=RUSTUP_TOOLCHAIN env "PATH=$PATH" "HOME=$HOME" tests/run --slice ${{ matrix.slice }}
+      - run: sudo --preserve-env=RUSTUP_TOOLCHAIN env "PATH=$PATH" "HOME=$HOME" tests/run --all --partition count:${{ matrix.part }}/12
 
   other-etcd:
     runs-on: ubuntu-24.04
@@ -90,8 +88,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        version: [3.5.30, 3.7.3]
-        tests: ["tests/run --skip k3s::", tests/slow access]
+        version: [3.5.30, 3.6.16]
+        tests: ["tests/run --more --skip k3s::", tests/slow access]
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -108,7 +106,7 @@ jobs:
           fetch-depth: 0
       # Root builds the release from this clone's history.
       - run: sudo env "PATH=$PATH" "HOME=$HOME" git config --global --add safe.directory '*'
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/upgrade 240e181e
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" tests/upgrade 4bdc9982
 
   same-bytes:
     runs-on: ubuntu-24.04

@@ -68,7 +68,7 @@ fn cited_paths_exist() {
     assert!(count > 20 && missing.is_empty(), "of {count} paths: {missing:#?}");
 }
 
-/// Most acceptance tests that follow a page run only in slices, so they would miss a renamed heading for days.
+/// Most acceptance tests that follow a page run only with `--more` or `--all`, so they would miss a renamed heading for days.
 #[test]
 fn the_sections_that_acceptance_tests_follow_exist() {
     let (mut count, mut missing) = (0, Vec::new());

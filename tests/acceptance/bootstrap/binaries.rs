@@ -90,7 +90,6 @@ fn bootstrap_and_destroy(lab: &Lab, terraform: &Terraform, before: &HostFingerpr
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn etcd_is_installed_from_a_fetched_archive_and_an_uploaded_directory() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("binaries")).only_hosts(&["a1"]).start()?;
     let server = FileServer::start(&lab, "a1", ETCD_VERSION)?;
@@ -137,7 +136,6 @@ fn etcd_is_installed_from_a_fetched_archive_and_an_uploaded_directory() -> Resul
 
 /// A mirror's archive of a known version must match the known checksum. An unknown version needs the user's checksum.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_known_version_must_match_its_official_checksum() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("sums")).only_hosts(&["a1"]).start()?;
     // An archive of the same version, built by others.
@@ -196,7 +194,6 @@ fn a_changed_program_is_put_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_changed_binary_restarts_no_other_member() -> Result<()> {
     check_changed_binary_is_restored("program-whole", TestExtent::Full)
 }
@@ -308,7 +305,6 @@ fn to_legacy_private_state(private: &str) -> Result<Option<String>> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_slow_upload_does_not_use_up_the_members_time() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("slow-upload")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

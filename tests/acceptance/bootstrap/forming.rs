@@ -70,7 +70,6 @@ const FIVE_HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
 // addresses.
 
 #[test]
-#[ignore = "in a slice: tests/slow versions"]
 fn three_servers_on_etcd_3_4_form_a_cluster() -> Result<()> {
     check_bootstrap_with_both_terraforms(
         LabSpec::standard(&lab_prefix("form-34")),
@@ -81,7 +80,6 @@ fn three_servers_on_etcd_3_4_form_a_cluster() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow versions"]
 fn three_servers_on_etcd_3_5_form_a_cluster() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("form-35")).hairpin(Hairpin::Public);
     check_bootstrap_with_both_terraforms(lab, &["a1", "a2", "b1"], "3.5.30", ["1.15", "1.11"])
@@ -105,14 +103,12 @@ fn five_servers_on_etcd_3_7_form_a_cluster() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn five_servers_form_twice_on_etcd_3_7() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("form-37-twice")).hairpin(Hairpin::Dropped);
     check_bootstrap_with_both_terraforms(lab, &FIVE_HOSTS, "3.7.5", ["1.15", "1.11"])
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow opentofu"]
 fn three_servers_form_a_cluster_with_opentofu() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("form-tofu")).only_hosts(&THREE_HOSTS).start()?;
     check_bootstrap_and_destroy(
@@ -124,7 +120,6 @@ fn three_servers_form_a_cluster_with_opentofu() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_forms_as_root_with_parallelism_1() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("form-one")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -137,7 +132,6 @@ fn a_cluster_forms_as_root_with_parallelism_1() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_forms_if_sudo_needs_a_password() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("form-sudo")).only_hosts(&THREE_HOSTS).start()?;
     let configuration = Configuration::new(&lab, &THREE_HOSTS, TESTED_ETCD_VERSION)?
@@ -219,7 +213,6 @@ fn a_cluster_forms_across_ipv6_and_ipv4_sites() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_unfinished_bootstrap_needs_no_recovery() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("form-halfway")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

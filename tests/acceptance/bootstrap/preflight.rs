@@ -32,7 +32,6 @@ fn one_closed_direction_among_five_servers_is_reported() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn five_form_once_a_closed_direction_is_open() -> Result<()> {
     check_closed_direction("pre-closed-whole", TestExtent::Full)
 }
@@ -63,7 +62,6 @@ fn check_closed_direction(name: &str, extent: TestExtent) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_nat_with_another_egress_address_is_detected_and_works() -> Result<()> {
     let mut lab = LabSpec::standard(&lab_prefix("pre-egress")).only_hosts(&THREE_HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(10.0))?;
@@ -91,7 +89,6 @@ fn a_nat_with_another_egress_address_is_detected_and_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_egress_address_that_etcd_3_4_would_reject_is_reported() -> Result<()> {
     let mut lab = LabSpec::standard(&lab_prefix("pre-egress34")).only_hosts(&THREE_HOSTS).start()?;
     lab.set_egress_address("b1", Some([203, 0, 113, 29].into()))?;
@@ -165,7 +162,6 @@ fn each_problem_of_a_server_is_reported() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_port_that_leads_to_another_server_is_reported() -> Result<()> {
     // Two hosts behind one address: the port that is meant for one leads to the other.
     let lab = LabSpec::new(&lab_prefix("pre-other"))
@@ -199,7 +195,6 @@ pub(crate) fn make_site_c_slow_and_lossy(lab: &Lab) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_distant_lossy_site_gets_a_warning_and_longer_timeouts() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("pre-far")).only_hosts(&THREE_HOSTS).start()?;
     make_site_c_slow_and_lossy(&lab)?;
@@ -238,7 +233,6 @@ fn assert_timing_fits_200_ms(terraform: &Terraform) -> Result<(i64, i64)> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_server_is_checked_first_and_may_lengthen_the_timeouts() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("pre-joins")).only_hosts(&hosts).start()?;
@@ -282,7 +276,6 @@ fn a_new_server_is_checked_first_and_may_lengthen_the_timeouts() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_interrupted_preflight_leaves_nothing() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("pre-killed")).only_hosts(&THREE_HOSTS).start()?;
     // Dialling takes its five seconds.

@@ -42,7 +42,6 @@ fn a_bootstrapped_cluster_is_not_replaced_by_an_empty_one() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn three_members_are_not_replaced_and_come_back_after_a_destroy() -> Result<()> {
     check_cluster_is_not_replaced("refound-whole", TestExtent::Full)
 }
@@ -160,7 +159,6 @@ pub(crate) fn recover_moved_aside_data(lab: &Lab, terraform: &Terraform<'_>, bas
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_second_cluster_with_the_same_token_is_refused() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("same-token")).only_hosts(&["a1", "a2"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

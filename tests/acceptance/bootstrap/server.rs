@@ -146,7 +146,6 @@ fn the_first_key_of_a_bastion_is_pinned_and_a_revoked_key_is_refused() -> Result
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_unusable_known_hosts_line_is_reported() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("unused-line")).only_hosts(&["a1"]).start()?;
     let known_hosts = lab.known_hosts_file().with_file_name("own-known");

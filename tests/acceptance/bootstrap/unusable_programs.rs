@@ -37,7 +37,6 @@ pub(crate) fn download_argument(url: &str, dir: &Path, name: &str) -> Result<Str
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_member_stops_for_an_etcd_that_cannot_run() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("unusable")).only_hosts(&["a1"]).start()?;
     run_on(&lab, "a1", "mount --bind /tmp /tmp && mount -o remount,bind,noexec /tmp")?;

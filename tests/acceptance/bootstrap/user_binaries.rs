@@ -34,7 +34,6 @@ fn config_with_upload(lab: &Lab, version: &str) -> Result<String> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_users_etcd_outlasts_an_upgrade_an_archive_and_a_destroy() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("own-etcd")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -52,7 +51,6 @@ fn the_users_etcd_outlasts_an_upgrade_an_archive_and_a_destroy() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn unmarked_uploads_are_deleted_and_the_users_files_stay() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("own-beside")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -78,7 +76,6 @@ fn unmarked_uploads_are_deleted_and_the_users_files_stay() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_host_path_may_lead_through_a_symbolic_link() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("linked-etcd")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -72,7 +72,6 @@ fn assert_cluster_recovered(lab: &Lab, terraform: &Terraform) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_a_key_in_the_state_or_in_known_hosts_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("key-state")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = bootstrap_with_test_key(&lab, &Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?)?;
@@ -92,7 +91,6 @@ fn the_advice_on_a_key_in_the_state_or_in_known_hosts_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_the_attribute_host_key_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("key-given")).only_hosts(&THREE_HOSTS).start()?;
     let three = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
@@ -108,7 +106,6 @@ fn the_advice_on_the_attribute_host_key_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_the_key_of_a_bastion_works() -> Result<()> {
     let hosts = ["a1", "b1", "b2", "c1"];
     let lab = LabSpec::standard(&lab_prefix("key-bastion")).only_hosts(&hosts).start()?;
@@ -130,7 +127,6 @@ fn the_advice_on_the_key_of_a_bastion_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_works_if_all_servers_have_new_keys() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("key-all")).only_hosts(&hosts).start()?;

@@ -83,7 +83,6 @@ fn after_a_create_a_refresh_finds_nothing() -> Result<()> {
 
 /// Measured values differ at each read, but the state and an output with the whole status must stay the same.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_status_of_a_healthy_cluster_stays_the_same() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("steady")).only_hosts(&THREE_HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(27.0))?;

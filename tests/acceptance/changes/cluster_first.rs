@@ -15,7 +15,6 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn each_change_converges_after_the_cluster_alone() -> Result<()> {
     let all = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("cluster-first")).only_hosts(&all).start()?;

@@ -53,7 +53,6 @@ pub(crate) fn shrink(lab: &Lab, terraform: &Terraform<'_>, smaller: &str, delete
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_shrink_neither_waits_for_deleted_machines_nor_warns_of_them() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("deleted-machines")).only_hosts(&hosts).start()?;

@@ -73,7 +73,6 @@ fn create_before_destroy_leaves_members_running() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn create_before_destroy_survives_each_kind_of_kill() -> Result<()> {
     check_create_before_destroy("deposed-whole", TestExtent::Full)
 }
@@ -220,7 +219,6 @@ fn a_member_block_renamed_without_moved_loses_no_write() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_renamed_member_block_loses_no_write_at_any_parallelism() -> Result<()> {
     check_renamed_block("label-whole", TestExtent::Full)
 }
@@ -269,7 +267,6 @@ pub(crate) fn apply_with_parallelism(terraform: &Terraform<'_>, parallelism: u8)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn create_before_destroy_keeps_access_control() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("deposed-auth")).only_hosts(&HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &HOSTS)?;
@@ -326,7 +323,6 @@ fn create_before_destroy_keeps_access_control() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn create_before_destroy_keeps_the_new_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("deposed-snap")).only_hosts(&["a1"]).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;

@@ -185,7 +185,6 @@ fn services_files_and_hosts_are_repaired() -> Result<()> {
 
 /// After a removal with etcdctl, the member's data is moved aside, and it joins again.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_was_removed_by_hand_joins_again() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("drift-removed")).only_hosts(&THREE_HOSTS).start()?;
     let cluster = DriftedCluster::new(&lab)?;

@@ -9,7 +9,6 @@ use crate::harness::observe::run_on;
 use crate::lab_prefix;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_separate_http_listener_comes_moves_and_goes() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("http-urls")).only_hosts(&hosts).start()?;

@@ -10,7 +10,6 @@ use crate::lab_prefix;
 
 /// Three of four such joins hang until an entry is committed, so four of them hardly pass by luck.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn members_join_an_idle_cluster_by_its_database() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("idle-join")).only_hosts(&hosts).start()?;

@@ -108,13 +108,11 @@ fn check_plans(name: &str, cli: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plan_lists_no_idle_resource() -> Result<()> {
     check_plans("idle-plans", "1.15")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow opentofu"]
 fn a_plan_lists_no_idle_resource_with_opentofu() -> Result<()> {
     check_plans("idle-tofu", OPENTOFU_VERSION)
 }
@@ -162,7 +160,6 @@ fn check_replacements(name: &str, apply: impl Fn(&Terraform<'_>) -> Result<()>) 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn keys_outlive_all_servers_with_saved_plans() -> Result<()> {
     check_replacements("idle-saved", |terraform| {
         terraform.run_with_codes("plan", &["-out=saved"])?.expect_success()?;
@@ -171,7 +168,6 @@ fn keys_outlive_all_servers_with_saved_plans() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn keys_outlive_all_servers_without_a_refresh() -> Result<()> {
     check_replacements("idle-stale", |terraform| {
         terraform.run_with_codes("apply", &["-refresh=false"])?.expect_success().map(drop)
@@ -179,7 +175,6 @@ fn keys_outlive_all_servers_without_a_refresh() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_ca_or_token_reaches_idle_resources_after_an_apply_that_ended_early() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("idle-early")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

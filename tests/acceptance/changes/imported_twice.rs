@@ -21,7 +21,6 @@ fn an_object_imported_at_another_address_is_not_deleted_at_the_first() -> Result
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn three_members_are_imported_at_another_address() -> Result<()> {
     check_import_at_second_address("twice-whole", TestExtent::Full)
 }

@@ -137,7 +137,6 @@ fn a_replaced_instance_gets_its_member_in_the_same_apply() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_saved_plan_waits_for_a_machine_that_boots_and_warns_of_one_that_does_not() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("instance-boot")).only_hosts(&THREE_HOSTS).start()?;
     let configuration = with_instance_addresses(&lab, Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?);
@@ -168,7 +167,6 @@ fn a_saved_plan_waits_for_a_machine_that_boots_and_warns_of_one_that_does_not() 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn other_ways_to_replace_a_machine_converge() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("instance-ways")).only_hosts(&THREE_HOSTS).start()?;
     let triggered = format!("replace_triggered_by = [{}]", instance_address("a1"));
@@ -203,7 +201,6 @@ fn other_ways_to_replace_a_machine_converge() -> Result<()> {
 
 /// Follows the guide's recipe for a new image, with new host keys.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_image_is_rolled_out_one_server_at_a_time() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("instance-image")).only_hosts(&THREE_HOSTS).start()?;
     let without_ids = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?
@@ -235,7 +232,6 @@ fn a_new_image_is_rolled_out_one_server_at_a_time() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_running_member_loses_its_machine_beside_a_dead_server() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("instance-dead")).only_hosts(&THREE_HOSTS).start()?;
     let with_ids = with_instance_ids(&lab, Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?);
@@ -269,7 +265,6 @@ fn no_running_member_loses_its_machine_beside_a_dead_server() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_ssh_key_that_replaces_all_instances_is_refused() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("instance-key")).only_hosts(&THREE_HOSTS).start()?;
     let key_file = etcd_lab::private_key_file().display().to_string();

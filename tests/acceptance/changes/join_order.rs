@@ -16,7 +16,6 @@ fn assert_has_test_key(lab: &Lab, host: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_leaves_its_first_network() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("first-network"))
         .only_hosts(&THREE_HOSTS)
@@ -42,7 +41,6 @@ fn a_cluster_leaves_its_first_network() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_dead_server_is_swapped_after_half_an_upgrade() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("half-upgrade")).only_hosts(&["a1", "b1", "b2", "c1"]).start()?;
     let mut fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, "3.6.16")?;

@@ -47,7 +47,6 @@ fn apply_moves(fixture: &ClusterFixture<'_>, moves: &[(&str, u8)], options: &[&s
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_apply_follows_a_majority_to_its_new_addresses() -> Result<()> {
     let lab = single_network_lab("lost-addresses")?;
     let fixture = ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &private_configuration(&lab)?)?;
@@ -61,7 +60,6 @@ fn one_apply_follows_a_majority_to_its_new_addresses() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_quorum_of_members_on_lost_addresses_restarts_in_turns() -> Result<()> {
     let lab = single_network_lab("lost-quorate")?;
     let fixture = ClusterFixture::bootstrap_with_config(&lab, &HOSTS, &private_configuration(&lab)?)?;
@@ -76,7 +74,6 @@ fn a_quorum_of_members_on_lost_addresses_restarts_in_turns() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn without_a_quorum_a_member_that_still_has_its_address_keeps_running() -> Result<()> {
     let lab = single_network_lab("lost-not")?;
     let configuration = private_configuration(&lab)?;

@@ -17,7 +17,6 @@ const REFUSAL: &str = "member-block-moved";
 const WARNING: &str = "member-block-renamed";
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_readmes_cluster_moves_into_the_module() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("into-module")).only_hosts(&HOSTS).start()?;
     let terraform = module_work_dir(&lab)?;
@@ -84,7 +83,6 @@ fn member_objects(state: &mut serde_json::Value) -> Result<&mut Vec<serde_json::
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_renamed_member_needs_moved_and_a_replaced_one_does_not() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("needs-moved")).only_hosts(&HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &HOSTS)?;

@@ -87,7 +87,6 @@ fn a_public_address_moves_without_a_restart() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn addresses_move_without_a_restart() -> Result<()> {
     check_address_changes("moves-whole", TestExtent::Full)
 }

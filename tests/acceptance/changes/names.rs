@@ -64,7 +64,6 @@ fn with_arguments_from_others(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn names_at_other_members_machines_are_refused_before_any_view_is_written() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("names")).only_hosts(&THREE_HOSTS).start()?;
     let good = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
@@ -144,7 +143,6 @@ fn a_server_gets_another_name_in_one_apply() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_are_renamed_with_parallelism_1_and_never_all_at_once() -> Result<()> {
     check_server_rename("names-new-whole", TestExtent::Full)
 }
@@ -226,7 +224,6 @@ fn config_with_counted_servers(lab: &Lab, machines: &[&str], names: Option<&[&st
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_removing_the_first_counted_server_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("names-count")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -266,7 +263,6 @@ fn the_advice_on_removing_the_first_counted_server_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("names-state")).only_hosts(&THREE_HOSTS).start()?;
     let good = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
@@ -334,7 +330,6 @@ fn a_member_that_no_state_knows_keeps_its_server_in_the_map() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_view_that_could_not_be_written_stays_in_the_plan() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("names-view")).only_hosts(&THREE_HOSTS).start()?;
     let good = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;
@@ -385,7 +380,6 @@ pub(crate) fn moved_blocks_from_count(block: &str, stay: &[&str]) -> String {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_removing_the_first_counted_member_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("names-list")).only_hosts(&THREE_HOSTS).start()?;
     let text = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?.render();

@@ -42,7 +42,6 @@ fn expect_no_warning_about_voters(result: CommandResult) -> Result<CommandResult
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_swap_after_a_late_bootstrap_outlasts_restarts() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("voters-swap")).start()?;
     let terraform = exposed_cluster(&lab, &configuration(&lab, &THREE_HOSTS)?, &THREE_HOSTS)?;
@@ -60,7 +59,6 @@ fn a_swap_after_a_late_bootstrap_outlasts_restarts() -> Result<()> {
 
 /// The dead server's delete has to borrow a certificate, and the other delete revokes one.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_shrink_by_a_dead_and_a_live_member_outlasts_restarts() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("voters-dead")).start()?;
     let five = ["a1", "a2", "b1", "b2", "c1"];
@@ -74,7 +72,6 @@ fn a_shrink_by_a_dead_and_a_live_member_outlasts_restarts() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_upgrade_after_a_replacement_outlasts_restarts() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("voters-upgrade")).only_hosts(&THREE_HOSTS).start()?;
     let plain = |version| {
@@ -103,7 +100,6 @@ fn assert_one_apply_cures(lab: &Lab, terraform: &Terraform, hosts: &[&str]) -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_apply_cures_a_bad_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("voters-cure")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = exposed_cluster(&lab, &configuration(&lab, &THREE_HOSTS)?, &THREE_HOSTS)?;
@@ -125,7 +121,6 @@ fn cluster_with_wrong_member(lab: &Lab) -> Result<Terraform<'_>> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_wrong_member_holds_restarts_until_it_is_replaced() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("voters-wrong")).only_hosts(&FOUR_HOSTS).start()?;
     let terraform = cluster_with_wrong_member(&lab)?;
@@ -146,7 +141,6 @@ fn a_wrong_member_holds_restarts_until_it_is_replaced() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_upgrade_heals_a_wrong_member() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("voters-heal")).only_hosts(&FOUR_HOSTS).start()?;
     let terraform = cluster_with_wrong_member(&lab)?;
@@ -157,7 +151,6 @@ fn an_upgrade_heals_a_wrong_member() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_that_old_voters_have_stopped_is_repaired_without_loss() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("voters-stop")).only_hosts(&FOUR_HOSTS).start()?;
     let terraform = exposed_cluster(&lab, &configuration(&lab, &FOUR_HOSTS)?, &FOUR_HOSTS)?;
@@ -185,7 +178,6 @@ fn a_cluster_that_old_voters_have_stopped_is_repaired_without_loss() -> Result<(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_survivor_that_names_a_dead_leader_forever_is_recovered() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("voters-leader")).only_hosts(&FOUR_HOSTS).start()?;
     let unsettled =

@@ -37,7 +37,6 @@ fn assert_older_state_refused(terraform: &Terraform<'_>, older: &Checkout, code:
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_state_from_before_a_ca_rotation_is_refused_and_can_destroy() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("older-ca")).only_hosts(&["a1"]).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
@@ -58,7 +57,6 @@ fn a_state_from_before_a_ca_rotation_is_refused_and_can_destroy() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_recovery_raises_the_revision_and_outdates_the_state() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("older-token")).only_hosts(&["a1", "b1"]).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &["a1", "b1"])?;
@@ -96,7 +94,6 @@ fn a_state_from_before_the_cluster_grew_keeps_the_names_of_voters() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_learner_that_no_state_has_is_reported() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("older-learner")).only_hosts(&["a1"]).start()?;
     let plain = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.with_cluster("tls", "{ enabled = false }");

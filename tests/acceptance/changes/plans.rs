@@ -207,7 +207,6 @@ fn values_that_plans_hide_survive() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow opentofu"]
 fn values_that_plans_hide_survive_with_opentofu() -> Result<()> {
     check_hidden_values_survive("kepto", OPENTOFU_VERSION, &HOSTS)
 }

@@ -53,7 +53,6 @@ fn ports_change_one_member_at_a_time() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_taken_port_is_refused_and_a_wrong_peer_url_is_repaired() -> Result<()> {
     check_port_changes("ports-whole", TestExtent::Full)
 }
@@ -128,7 +127,6 @@ fn check_port_changes(name: &str, extent: TestExtent) -> Result<()> {
 
 /// Stopped members know each other by the ports that they ran with, and can't learn new ones before a quorum runs.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn ports_change_while_all_members_are_stopped() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("port-rest")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -156,7 +154,6 @@ fn ports_change_while_all_members_are_stopped() -> Result<()> {
 /// The peer URLs of the initial members determine the cluster ID. An initial member that starts later with another port
 /// would bootstrap a second cluster.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_initial_member_that_has_not_started_gets_another_port() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("port-late")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

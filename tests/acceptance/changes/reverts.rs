@@ -13,7 +13,6 @@ use crate::security::user_cas::make_user_cas;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_option_that_blocks_the_lock_is_refused_and_has_a_way_out() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lock-option")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -61,7 +60,6 @@ fn an_option_that_blocks_the_lock_is_refused_and_has_a_way_out() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_reverted_ca_holds_its_rotation_until_it_is_back() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("ca-revert")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -42,7 +42,6 @@ fn snapshot_count_config(count: u32) -> String {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_option_change_restarts_the_leader_last() -> Result<()> {
     check_option_change("roll-option", 0.0)
 }
@@ -112,7 +111,6 @@ fn check_minor_upgrades(name: &str, hosts: &[&'static str], one_way_ms: f64) -> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_version_at_the_same_path_restarts_the_members() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("roll-path")).only_hosts(&hosts).start()?;
@@ -134,7 +132,6 @@ fn a_new_version_at_the_same_path_restarts_the_members() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_member_is_restarted_if_that_would_break_the_quorum() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("roll-quorum")).only_hosts(&hosts).start()?;

@@ -50,7 +50,6 @@ impl<'a> ClusterFixture<'a> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn three_become_five_and_three_again_without_the_leader() -> Result<()> {
     check_three_to_five_and_back("scale-five", 0.0)
 }
@@ -80,7 +79,6 @@ fn one_becomes_three_and_one_again() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_becomes_three_and_one_again_with_parallelism_1() -> Result<()> {
     check_one_to_three_and_back("scale-one-whole", TestExtent::Full)
 }
@@ -98,7 +96,6 @@ fn check_one_to_three_and_back(name: &str, extent: TestExtent) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_members_leave_and_two_join_in_one_apply() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("scale-two")).start()?;
     let mut fixture = ClusterFixture::bootstrap(&lab, &["a1", "b1", "c1"])?;
@@ -109,7 +106,6 @@ fn two_members_leave_and_two_join_in_one_apply() -> Result<()> {
 /// Moves a cluster's only member to another server by editing only the members. Terraform deletes one and creates the
 /// other, in any order.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_last_member_does_not_leave_before_another_one_has_joined() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("scale-last")).only_hosts(&["a1", "b1"]).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
@@ -166,7 +162,6 @@ fn the_last_member_does_not_leave_before_another_one_has_joined() -> Result<()> 
 
 /// The outdated state is like that of an object that an interrupted run has left behind.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_leaves_with_a_state_from_before_others_joined() -> Result<()> {
     let (few, all) = (["a1", "a2"], ["a1", "a2", "b1", "c1"]);
     let lab = LabSpec::standard(&lab_prefix("older-state")).only_hosts(&all).start()?;

@@ -38,7 +38,6 @@ fn a_replaced_member_joins_before_the_others_restart() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restart_that_terraform_puts_before_the_join_is_refused() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("join-later")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS, ETCD_3_6)?;
@@ -60,7 +59,6 @@ fn a_restart_that_terraform_puts_before_the_join_is_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_grow_to_three_with_an_option_or_a_version() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("two-to-three")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS[..2], ETCD_3_6)?;
@@ -72,7 +70,6 @@ fn two_grow_to_three_with_an_option_or_a_version() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
     let swapped = ["a1", "b1", "b2"];
     let lab = LabSpec::standard(&lab_prefix("swap-upgrade")).only_hosts(&["a1", "b1", "b2", "c1"]).start()?;
@@ -95,7 +92,6 @@ fn a_swap_with_an_upgrade_is_refused_in_the_plan() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_can_not_start_is_repaired_before_another_machine_is_replaced() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("repair-first")).only_hosts(&THREE_HOSTS).start()?;
     let protected = Configuration::new(&lab, &THREE_HOSTS, ETCD_3_6)?.with_cluster("deletion_protection", "true");
@@ -125,7 +121,6 @@ fn a_member_that_can_not_start_is_repaired_before_another_machine_is_replaced() 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_join_beside_a_downgrade_or_a_new_link_is_refused_in_the_plan() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("join-beside")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = ClusterFixture::bootstrap_with_version(&lab, &THREE_HOSTS[..2], "3.6.16")?.terraform;

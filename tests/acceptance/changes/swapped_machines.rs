@@ -29,7 +29,6 @@ pub(crate) fn with_addresses_of_host(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_quorum_moves_to_new_machines_one_server_at_a_time() -> Result<()> {
     let builder = LabSpec::standard(&lab_prefix("new-machines"));
     let lab = builder.with_public_interfaces(&["a1", "a2", "b1", "b2"]).start()?;
@@ -51,7 +50,6 @@ fn a_quorum_moves_to_new_machines_one_server_at_a_time() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_clone_is_cleaned_up_and_the_original_stays() -> Result<()> {
     let hosts = ["a1", "a2"];
     let lab = LabSpec::standard(&lab_prefix("clone")).with_public_interfaces(&hosts).only_hosts(&hosts).start()?;
@@ -72,7 +70,6 @@ fn a_clone_is_cleaned_up_and_the_original_stays() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn swapped_public_addresses_and_a_new_ssh_port_are_no_lost_quorum() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("swapped")).only_hosts(&hosts).start()?;

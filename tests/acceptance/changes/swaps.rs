@@ -12,7 +12,6 @@ use crate::lab_prefix;
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_swap_that_stops_halfway_reports_how_small_the_cluster_is() -> Result<()> {
     let builder = LabSpec::standard(&lab_prefix("swap-two"));
     let lab = builder.with_public_interfaces(&["a1", "a2", "b1", "b2"]).start()?;
@@ -42,7 +41,6 @@ fn a_swap_that_stops_halfway_reports_how_small_the_cluster_is() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_plan_of_a_growth_shows_each_warning() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("grow-plan")).only_hosts(&four).start()?;
@@ -60,7 +58,6 @@ fn the_plan_of_a_growth_shows_each_warning() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_growth_announces_the_restarts_that_are_certain() -> Result<()> {
     let (old, all) = (["a1", "a2"], ["a1", "a2", "b1"]);
     let lab = LabSpec::standard(&lab_prefix("grow-restart")).with_public_interfaces(&old).only_hosts(&all).start()?;

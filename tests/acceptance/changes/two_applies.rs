@@ -24,7 +24,6 @@ fn snapshot_count_config(count: u32) -> String {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_apply_restarts_members_while_another_adds_one() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("two")).only_hosts(&hosts).start()?;
@@ -83,7 +82,6 @@ fn an_apply_waits_for_a_taken_lock_and_then_names_its_holder() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_continues_when_a_foreign_lock_expires() -> Result<()> {
     check_taken_lock("two-lock-whole", TestExtent::Full)
 }

@@ -26,7 +26,6 @@ fn wait_for_storage_version(lab: &Lab, version: &str) -> Result<()> {
 
 /// The member hangs from the plan on, so only its binary shows that its data is too new for the desired version.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_unresponsive_member_is_not_downgraded() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("back-silent")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -45,7 +44,6 @@ fn an_unresponsive_member_is_not_downgraded() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn half_an_upgrade_is_reverted_and_a_whole_one_is_downgraded() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("back")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -82,7 +80,6 @@ fn half_an_upgrade_is_reverted_and_a_whole_one_is_downgraded() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn keys_of_the_v2_api_stop_an_upgrade_before_it_begins() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("v2")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -109,7 +106,6 @@ fn keys_of_the_v2_api_stop_an_upgrade_before_it_begins() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_password_is_set_while_members_of_3_4_and_3_5_run_together() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("passwords")).only_hosts(&hosts).start()?;

@@ -33,7 +33,6 @@ fn member_responds(lab: &Lab, host: &str) -> Result<bool> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("copied")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -109,7 +108,6 @@ fn a_member_with_anothers_data_is_never_taken_for_the_other() -> Result<()> {
 
 /// Without a quorum, a copy that was just started does not respond, or has no leader.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_running_copy_is_reported_without_a_quorum() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("copy-alone")).only_hosts(&hosts).start()?;
@@ -134,7 +132,6 @@ fn a_running_copy_is_reported_without_a_quorum() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("set-back")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -191,7 +188,6 @@ fn a_member_set_back_to_an_older_image_shows_in_every_plan() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_joins_again_if_its_data_is_unusable() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("outlived")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -80,7 +80,6 @@ fn a_damaged_leader_stops_restarts_and_replacements_of_the_others() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_good_member_that_etcd_has_stopped_is_not_blamed() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-ended")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
@@ -103,7 +102,6 @@ fn a_good_member_that_etcd_has_stopped_is_not_blamed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_with_a_damaged_member_can_be_destroyed() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-destroy")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
@@ -112,7 +110,6 @@ fn a_cluster_with_a_damaged_member_can_be_destroyed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_works_if_a_third_member_has_lost_its_data() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-wiped")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
@@ -143,7 +140,6 @@ fn skip_writes(lab: &Lab, host: &str, through: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_skipped_writes_is_reported_and_gives_no_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-skipped")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
@@ -169,7 +165,6 @@ fn a_member_that_skipped_writes_is_reported_and_gives_no_snapshot() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_follower_with_a_damaged_value_gives_no_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-snapshot")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
@@ -186,7 +181,6 @@ fn a_follower_with_a_damaged_value_gives_no_snapshot() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_quiet_cluster_is_compared_after_a_compaction() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("differs-quiet")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;

@@ -81,7 +81,6 @@ fn assert_all_leases_live(lab: &Lab) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
     let lab = lab_with_disks("cold-leases")?;
     let terraform = grown_cluster(&lab, &HOSTS, 16)?;
@@ -108,7 +107,6 @@ fn leases_outlive_a_snapshot_and_a_roll_on_slow_disks() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn leases_outlive_a_database_that_leaves_memory_before_its_hash() -> Result<()> {
     let lab = lab_with_disks("cold-again")?;
     let mut terraform = grown_cluster(&lab, &HOSTS, 16)?;
@@ -129,7 +127,6 @@ fn leases_outlive_a_database_that_leaves_memory_before_its_hash() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_peers_are_read_before_a_stopped_member_starts() -> Result<()> {
     let lab = lab_with_disks("cold-start")?;
     let mut terraform = grown_cluster(&lab, &HOSTS, 10)?;
@@ -143,7 +140,6 @@ fn the_peers_are_read_before_a_stopped_member_starts() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_others_are_compared_after_a_hash_times_out() -> Result<()> {
     let lab = lab_with_disks("cold-timeout")?;
     let terraform = grown_cluster(&lab, &HOSTS, 10)?;
@@ -155,7 +151,6 @@ fn the_others_are_compared_after_a_hash_times_out() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_comparison_that_compactions_spoil_says_so() -> Result<()> {
     let lab = lab_with_disks("compacting")?;
     let terraform = grown_cluster(&lab, &HOSTS, 10)?;
@@ -178,7 +173,6 @@ fn a_comparison_that_compactions_spoil_says_so() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_of_a_very_large_database_compares_only_revisions() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("unhashed")).only_hosts(&HOSTS[..2]).start()?;
     let mut terraform = grown_cluster(&lab, &HOSTS[..2], 270)?;
@@ -191,7 +185,6 @@ fn a_snapshot_of_a_very_large_database_compares_only_revisions() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_arrives_while_a_slow_disk_is_read() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("cold-snapshot")).only_hosts(&["a1"]).start()?;
     lab.mount_slow_disk("a1", DISK, 1_000_000)?;

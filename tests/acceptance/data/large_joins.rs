@@ -30,7 +30,6 @@ fn leave_free(lab: &Lab, megabytes: u32) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_join_that_makes_progress_outlasts_the_default_limit() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("long-join")).only_hosts(&hosts).start()?;
@@ -44,7 +43,6 @@ fn a_join_that_makes_progress_outlasts_the_default_limit() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_distant_leader_hands_over_before_a_join() -> Result<()> {
     let hosts = ["a1", "b1", "c1", "a2"];
     let lab = with_c_far_away(LabSpec::standard(&lab_prefix("join-leader")).only_hosts(&hosts))?;
@@ -56,7 +54,6 @@ fn a_distant_leader_hands_over_before_a_join() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_healthy_voter_stays_if_its_replacement_would_not_fit() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab =
@@ -71,7 +68,6 @@ fn a_healthy_voter_stays_if_its_replacement_would_not_fit() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_join_names_a_full_disk_before_and_during_its_transfer() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab =

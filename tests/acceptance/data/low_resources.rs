@@ -13,7 +13,6 @@ pub(crate) const SHORT_LOG_CONFIG: &str = r#"{ "snapshot-count" = "5", "snapshot
 pub(crate) const FILL_DATABASE_COMMANDS: &str = "version; head -c 1000000 /dev/urandom >/tmp/value; for at in $(seq 40); do etcdctl put large/$at </tmp/value; done";
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_join_that_outlasts_its_timeout_reports_its_progress() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("slow-join")).only_hosts(&["a1", "b1"]).start()?;
     let of = |hosts: &[&str]| {
@@ -35,7 +34,6 @@ fn a_join_that_outlasts_its_timeout_reports_its_progress() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plan_reports_that_a_member_receives_the_database() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("slow-return")).only_hosts(&hosts).start()?;
@@ -68,7 +66,6 @@ fn a_plan_reports_that_a_member_receives_the_database() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_defragmentation_without_free_space_is_refused() -> Result<()> {
     let lab =
         LabSpec::standard(&lab_prefix("no-room")).only_hosts(&["a1"]).with_disk_on_all(FileSystem::Ext4).start()?;
@@ -88,7 +85,6 @@ fn a_defragmentation_without_free_space_is_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn defragmentation_needs_free_space_only_for_the_compacted_database() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab =

@@ -16,7 +16,6 @@ use crate::lab_prefix;
 const ETCD_VERSION: &str = TESTED_ETCD_VERSION;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_is_mounted_in_a_data_directory_outlives_its_member() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("mounts")).only_hosts(&["a1", "a2"]).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;

@@ -63,7 +63,6 @@ fn hold_server_lock(lab: &Lab, host: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_full_database_is_reported_and_repaired() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("nospace")).start()?;
     let base = |hosts: &[&str], options: &str| -> Result<Configuration> {
@@ -145,7 +144,6 @@ fn a_full_database_is_reported_and_repaired() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_of_a_full_cluster_is_replaced_unless_it_could_not_join() -> Result<()> {
     const QUOTA_BYTES: u64 = 2_000_000;
     let lab = LabSpec::standard(&lab_prefix("full-join")).only_hosts(&THREE_HOSTS).start()?;
@@ -215,7 +213,6 @@ pub(crate) fn member_id(lab: &Lab, host: &str) -> Result<u64> {
 
 /// If an alarm reports that one member's data differ, only that member may be disturbed, by its replacement.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_whose_data_differ_is_replaced_and_no_other_is_touched() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("corrupt")).only_hosts(&THREE_HOSTS).start()?;
     let configuration = Configuration::new(&lab, &THREE_HOSTS, ETCD_VERSION)?;

@@ -48,7 +48,6 @@ fn copy_unit_journal(lab: &Lab) -> String {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn snapshots_are_copied_to_a_bucket() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("bucket")).only_hosts(&["a1"]).start()?;
     let store = S3Server::start(&lab)?;
@@ -138,7 +137,6 @@ fn snapshots_are_copied_to_a_bucket() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_failing_bucket_stops_no_local_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("bad-store")).only_hosts(&["a1"]).start()?;
     let store = S3Server::start(&lab)?;
@@ -190,7 +188,6 @@ fn a_failing_bucket_stops_no_local_snapshot() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_test_upload_runs_like_the_service_and_overwrites_nothing() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("bucket-trial")).only_hosts(&["a1"]).start()?;
     let store = S3Server::start(&lab)?;

@@ -19,7 +19,6 @@ use crate::harness::unpacked_packages::{install_package, package_dir};
 use crate::lab_prefix;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_is_restored_from_a_compressed_and_encrypted_copy() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("compressed")).only_hosts(&["a1"]).start()?;
     install_package(&lab, "a1", "age")?;

@@ -18,7 +18,6 @@ fn advised_commands<'a>(result: &'a CommandResult, beginning: &'a str) -> impl I
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plan_warns_of_failing_copies_with_the_advice_that_fits() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("copy-warnings")).only_hosts(&["a1"]).start()?;
     let store = S3Server::start(&lab)?;
@@ -66,7 +65,6 @@ fn a_plan_warns_of_failing_copies_with_the_advice_that_fits() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn delete_data_names_the_data_that_was_moved_aside_earlier() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("aside-stays")).only_hosts(&hosts).start()?;

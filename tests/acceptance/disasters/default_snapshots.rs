@@ -20,7 +20,6 @@ output "healthy" { value = data.etcd_cluster_status.main.healthy }
 "#;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_default_arrives_as_drift_survives_an_import_and_can_be_turned_off() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("daily")).only_hosts(&hosts).start()?;
@@ -52,7 +51,6 @@ fn the_default_arrives_as_drift_survives_an_import_and_can_be_turned_off() -> Re
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn where_the_default_cannot_work_a_plan_warns_once_and_nothing_fails() -> Result<()> {
     let hosts = ["a1", "a2"];
     let lab = LabSpec::standard(&lab_prefix("daily-not")).only_hosts(&hosts).start()?;

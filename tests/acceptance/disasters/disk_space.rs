@@ -23,7 +23,6 @@ fn add_two_megabytes(lab: &Lab) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn scheduled_snapshots_make_room_and_a_plan_warns_if_they_stop() -> Result<()> {
     let lab =
         LabSpec::standard(&lab_prefix("room-timer")).only_hosts(&["a1"]).with_disk("a1", FileSystem::Ext4).start()?;
@@ -57,7 +56,6 @@ fn scheduled_snapshots_make_room_and_a_plan_warns_if_they_stop() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_recovery_stops_no_survivor_whose_copy_would_not_fit() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab =
@@ -77,7 +75,6 @@ fn a_recovery_stops_no_survivor_whose_copy_would_not_fit() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_encrypted_snapshot_takes_one_copy_and_one_download_in_each_process() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("room-bucket")).only_hosts(&["a1"]).start()?;
     let store = S3Server::start(&lab)?;

@@ -133,7 +133,6 @@ impl<'a> Deployment<'a> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_dead_relay_is_replaced_while_the_store_is_down() -> Result<()> {
     let lab = start_lab("all-relay", &["a1", "a2"])?;
     let deployment = Deployment::bootstrap(&lab)?;
@@ -144,7 +143,6 @@ fn a_dead_relay_is_replaced_while_the_store_is_down() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_home_alone_recovers_while_the_store_is_down() -> Result<()> {
     let lab = start_lab("all-recovery", &["a1", "a2"])?;
     let mut deployment = Deployment::bootstrap(&lab)?;
@@ -163,7 +161,6 @@ fn the_home_alone_recovers_while_the_store_is_down() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_to_a_local_file_works_while_the_store_is_down() -> Result<()> {
     let lab = start_lab("all-rollback", &["a1"])?;
     let deployment = Deployment::bootstrap(&lab)?;
@@ -180,7 +177,6 @@ fn a_rollback_to_a_local_file_works_while_the_store_is_down() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_guide_keeps_terraform_off_a_stolen_home() -> Result<()> {
     let lab = start_lab("all-stolen", &["a1"])?;
     let deployment = Deployment::bootstrap(&lab)?;

@@ -36,7 +36,6 @@ fn recover(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_earlier_state_is_refused_until_the_recovery_is_undone_as_the_guide_says() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("alarm-undo")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -62,7 +61,6 @@ fn an_earlier_state_is_refused_until_the_recovery_is_undone_as_the_guide_says() 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_interrupted_recovery_finishes_although_the_lost_servers_are_back() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("alarm-finish")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -77,7 +75,6 @@ fn an_interrupted_recovery_finishes_although_the_lost_servers_are_back() -> Resu
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_lost_server_joins_again_once_its_member_is_stopped() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("alarm-again")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -98,7 +95,6 @@ fn a_lost_server_joins_again_once_its_member_is_stopped() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn old_members_with_a_port_below_1024_are_stopped_too() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("alarm-port")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -101,7 +101,6 @@ fn with_snapshot_file(block: &str, file: &str) -> Result<String> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_disaster_recovery_guide_works_as_written() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("guide")).start()?;
     let reader = GuideReader::new(&lab)?;

@@ -62,19 +62,16 @@ fn check_rollbacks(test: &str, version: &str, more: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_client_sees_a_lock_of_the_snapshot_after_a_rollback() -> Result<()> {
     check_rollbacks("leases-rollback", "3.7.5", ACCESS_CONTROL_HCL)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_revokes_leases_with_the_oldest_etcd() -> Result<()> {
     check_rollbacks("leases-oldest", "3.4.23", "")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_alarm_keeps_no_lock_alive_and_a_recovery_revokes_nothing() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("leases-alarm")).only_hosts(&["a1", "b1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -118,7 +115,6 @@ fn an_alarm_keeps_no_lock_alive_and_a_recovery_revokes_nothing() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restore_revokes_the_short_leases_of_its_snapshot_once_it_has_a_quorum() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("leases-restore")).only_hosts(&hosts).start()?;

@@ -43,7 +43,6 @@ fn new_machines_do_not_bootstrap_the_cluster_again() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_lost_cluster_with_a_token_of_its_own_is_restored_or_destroyed() -> Result<()> {
     let hosts = &THREE_HOSTS[..1];
     let lab = LabSpec::standard(&lab_prefix("lost-token")).only_hosts(hosts).start()?;
@@ -84,7 +83,6 @@ fn a_lost_cluster_with_a_token_of_its_own_is_restored_or_destroyed() -> Result<(
 
 /// A machine is set back to an image from before its member's first start, which has the bootstrap permit.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_image_with_the_permit_does_not_bootstrap_the_cluster_again() -> Result<()> {
     let hosts = &THREE_HOSTS[..1];
     let lab = LabSpec::standard(&lab_prefix("lost-image")).only_hosts(hosts).start()?;

@@ -200,7 +200,6 @@ fn a_lost_majority_is_survived() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_survivor_that_crashed_is_recovered_with_its_access_control() -> Result<()> {
     check_recovery_from_survivor("quorum-crash", "1.15", "3.5.30", true, TestExtent::Full)
 }
@@ -247,7 +246,6 @@ fn check_wal_is_replayed(lab: &Lab, etcd: &str, tls: bool) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_survivors_log_is_read_to_its_end() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("quorum-log")).only_hosts(&HOSTS).start()?;
     check_wal_is_replayed(&lab, "3.4.23", false)?;
@@ -266,7 +264,6 @@ fn every_survivors_log_is_read_to_its_end() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn other_survivors_are_stopped_and_join_again() -> Result<()> {
     const FIVE_HOSTS: [&str; 5] = ["a1", "a2", "b1", "b2", "c1"];
     let lab = LabSpec::standard(&lab_prefix("quorum-five")).start()?;

@@ -42,7 +42,6 @@ fn assert_no_secret_leaked(terraform: &Terraform<'_>, log: &std::path::Path) -> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_command_restores_from_a_bucket_into_other_networks() -> Result<()> {
     const NEW_HOSTS: [&str; 3] = ["b1", "b2", "c1"];
     const RESTORE_OPTION: [&str; 1] = ["-var=restore=true"];
@@ -101,7 +100,6 @@ fn one_command_restores_from_a_bucket_into_other_networks() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_resource_and_the_action_write_to_a_bucket() -> Result<()> {
     const SECOND_ROUND_OPTION: [&str; 1] = ["-var=round=2"];
     let lab = LabSpec::standard(&lab_prefix("to-bucket")).only_hosts(&["a1"]).start()?;

@@ -22,7 +22,6 @@ fn request_rollback(terraform: &Terraform<'_>, base: &Configuration, file: &str)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_alarm_that_comes_with_the_data_fails_the_apply_until_it_is_disarmed() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-alarm")).only_hosts(&["a1", "b1"]).start()?;
     let base = Configuration::new(&lab, &lab.hosts(), README_ETCD_VERSION)?
@@ -47,7 +46,6 @@ fn an_alarm_that_comes_with_the_data_fails_the_apply_until_it_is_disarmed() -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_plan_of_a_rollback_says_what_is_odd_about_its_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-plan")).only_hosts(&["a1"]).start()?;
     let base = Configuration::new(&lab, &["a1"], README_ETCD_VERSION)?;
@@ -70,7 +68,6 @@ fn the_plan_of_a_rollback_says_what_is_odd_about_its_snapshot() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_does_not_begin_behind_ssh_links() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-first")).only_hosts(&["a1", "b1"]).start()?;
     let base = Configuration::new(&lab, &lab.hosts(), README_ETCD_VERSION)?
@@ -85,7 +82,6 @@ fn a_rollback_does_not_begin_behind_ssh_links() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_interrupted_rollback_has_one_advice() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-stuck")).only_hosts(&["a1", "b1", "c1"]).start()?;
     let base = Configuration::new(&lab, &lab.hosts(), README_ETCD_VERSION)?;
@@ -128,7 +124,6 @@ fn an_interrupted_rollback_has_one_advice() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_without_data_takes_a_larger_quota_with_its_rollback() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-quota")).only_hosts(&["a1", "b1"]).start()?;
     let base = Configuration::new(&lab, &lab.hosts(), README_ETCD_VERSION)?;

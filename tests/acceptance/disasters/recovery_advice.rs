@@ -47,7 +47,6 @@ pub(super) fn assert_has_test_key(lab: &Lab, hosts: &[&str]) -> Result<()> {
 
 /// A power cut can leave a database that is older than the last raft snapshot (kubernetes#88574).
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_recovery_goes_on_once_damaged_files_are_moved_aside() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("two-damaged")).only_hosts(&THREE_HOSTS).start()?;
     let usual =
@@ -117,7 +116,6 @@ fn a_recovery_goes_on_once_damaged_files_are_moved_aside() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_database_of_the_only_member_is_restored() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("log-damaged")).only_hosts(&["a1"]).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
@@ -153,7 +151,6 @@ fn the_database_of_the_only_member_is_restored() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_destroy_with_a_state_from_before_a_recovery_changes_nothing() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("older-destroy")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -186,7 +183,6 @@ fn a_destroy_with_a_state_from_before_a_recovery_changes_nothing() -> Result<()>
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_good_member_starts_once_the_corrupt_one_is_stopped() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("corrupt-reboot")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
@@ -210,7 +206,6 @@ fn a_good_member_starts_once_the_corrupt_one_is_stopped() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_survivor_that_lags_is_refused_and_the_better_one_keeps_all_writes() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "c1"];
     let staying = &hosts[..2];

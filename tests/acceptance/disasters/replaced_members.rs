@@ -75,19 +75,16 @@ fn check_returning_members_stop(test: &str, version: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn members_that_return_after_a_recovery_stop_themselves() -> Result<()> {
     check_returning_members_stop("replaced", TESTED_ETCD_VERSION)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn returning_members_of_the_oldest_etcd_stop_themselves() -> Result<()> {
     check_returning_members_stop("replaced-34", "3.4.23")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_stops_only_the_machine_from_an_old_image() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("replaced-image")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

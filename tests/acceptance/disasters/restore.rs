@@ -187,19 +187,16 @@ fn a_lost_cluster_comes_back_elsewhere() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow versions"]
 fn a_lost_cluster_of_the_oldest_etcd_comes_back_elsewhere() -> Result<()> {
     check_restore_on_other_servers("restore-old", "1.15", "3.4.23", Some(0), true, TestExtent::Full)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow versions"]
 fn a_lost_cluster_of_the_newest_etcd_comes_back_elsewhere() -> Result<()> {
     check_restore_on_other_servers("restore-new", "1.15", "3.7.5", None, true, TestExtent::Full)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_damaged_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("restore-bad")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -248,7 +245,6 @@ fn a_damaged_snapshot_is_refused_before_anything_is_touched() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restored_cluster_compacts_and_needs_a_version_that_raises_the_revision() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("restore-compaction")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

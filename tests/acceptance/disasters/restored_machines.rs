@@ -57,7 +57,6 @@ fn assert_all_have_newest(lab: &Lab) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn restored_machines_that_have_not_booted_keep_the_newest_data() -> Result<()> {
     let (lab, three) = start("restored-off")?;
     let three = three.with_member("config", "{ log-level = \"warn\", log-outputs = \"/dev/null\" }");
@@ -95,7 +94,6 @@ fn restored_machines_that_have_not_booted_keep_the_newest_data() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_newest_machine_that_booted_last_gives_its_data_back() -> Result<()> {
     let (lab, three) = start("restored-on")?;
     // A leader that has no raft snapshot to send would exit.
@@ -128,7 +126,6 @@ fn the_newest_machine_that_booted_last_gives_its_data_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn machines_from_before_a_rotation_or_a_rollback_follow_the_newest_state() -> Result<()> {
     let (lab, three) = start("restored-old")?;
     let three = three.with_member("snapshots", r#"{ schedule = "yearly", directory = "/srv/drive" }"#);
@@ -168,7 +165,6 @@ fn machines_from_before_a_rotation_or_a_rollback_follow_the_newest_state() -> Re
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn booted_machines_from_before_a_rotation_get_the_newest_data_back() -> Result<()> {
     let (lab, three) = start("restored-both")?;
     let three = three.with_member("config", "{ snapshot-count = 3 }");

@@ -120,7 +120,6 @@ fn a_rollback_keeps_the_clients_on_the_same_servers_and_on_new_ones() -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_never_runs_by_accident_or_into_a_known_failure() -> Result<()> {
     let hosts = HOSTS;
     let lab = LabSpec::standard(&lab_prefix("rb-refused")).only_hosts(&hosts).start()?;
@@ -176,7 +175,6 @@ fn kill_provider_when(lab: &Lab, terraform: &Terraform<'_>, host: &str, moment: 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_that_is_killed_at_each_step_converges() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("rb-killed")).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
@@ -231,7 +229,6 @@ fn a_rollback_that_is_killed_at_each_step_converges() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_data_that_an_earlier_attempt_staged_leaves_room_for_the_next() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("rb-staged")).only_hosts(&["a1"]).start()?;
     run_on(
@@ -250,7 +247,6 @@ fn the_data_that_an_earlier_attempt_staged_leaves_room_for_the_next() -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_needs_neither_the_unit_nor_the_user_of_a_member() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("rb-no-unit")).only_hosts(&hosts).start()?;

@@ -30,7 +30,6 @@ resource "etcd_auth" "main" {
 "#;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn deleted_keys_come_back_from_history_or_by_a_rollback_that_can_be_undone() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("rb-guide")).only_hosts(&["a1", "b1", "c1"]).start()?;
     let mut terraform = module_work_dir(&lab)?;

@@ -14,7 +14,6 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_survivor_is_recovered_at_new_addresses_but_no_new_machine_is() -> Result<()> {
     let mut lab = LabSpec::standard(&lab_prefix("moved-survivor")).only_hosts(&["a1", "a2", "b1"]).start()?;
     let with_metrics = |configuration: Configuration| configuration.with_member("metrics", "{ listen = \"private\" }");
@@ -50,7 +49,6 @@ fn a_survivor_is_recovered_at_new_addresses_but_no_new_machine_is() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_gets_a_bastion_in_a_rollback() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("rb-bastion")).only_hosts(&["a1", "a2"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -100,7 +98,6 @@ fn after_new_private_address(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_survivor_starts_at_its_new_private_address() -> Result<()> {
     after_new_private_address("rec-private", &["a1", "b1"], |lab, terraform, survivor| {
         lab.power_off("b1")?;
@@ -109,7 +106,6 @@ fn a_survivor_starts_at_its_new_private_address() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_starts_at_a_new_private_address_that_the_state_has_already() -> Result<()> {
     after_new_private_address("rb-private", &["a1"], |_, terraform, server| {
         terraform.run_with_codes("apply", &["-target=etcd_cluster.main"])?.expect_success()?;
@@ -119,7 +115,6 @@ fn a_rollback_starts_at_a_new_private_address_that_the_state_has_already() -> Re
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_moves_to_a_new_machine_only_once_the_old_one_is_off() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("rb-old-machine")).only_hosts(&["a1", "a2"]).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;

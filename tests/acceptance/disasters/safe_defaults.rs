@@ -19,7 +19,6 @@ fn count_snapshots(lab: &Lab) -> Result<usize> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn backups_begin_at_once_and_outlast_an_apply_with_an_outdated_key() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("first-copy")).only_hosts(&["a1"]).start()?;
     let store = S3Server::start(&lab)?;
@@ -42,7 +41,6 @@ fn backups_begin_at_once_and_outlast_an_apply_with_an_outdated_key() -> Result<(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn mistaken_options_block_no_emergency_and_no_refusal_blocks_a_destroy() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("spared")).only_hosts(&HOSTS).start()?;
     let store = S3Server::start(&lab)?;
@@ -74,7 +72,6 @@ fn mistaken_options_block_no_emergency_and_no_refusal_blocks_a_destroy() -> Resu
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_minor_upgrade_begins_with_one_snapshot_or_not_at_all() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("upgrade-snapshot")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -102,7 +99,6 @@ fn a_minor_upgrade_begins_with_one_snapshot_or_not_at_all() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_minor_upgrade_with_a_stopped_member_takes_one_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("upgrade-stopped")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -89,7 +89,6 @@ fn member_processes(lab: &Lab) -> Result<Vec<String>> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_lost_cluster_comes_back_from_its_scheduled_snapshots() -> Result<()> {
     const ETCDUTL_BINARY: &str = "/opt/etcd/3.6.16/etcdutl";
     let lab = LabSpec::standard(&lab_prefix("scheduled")).only_hosts(&HOSTS).start()?;
@@ -251,7 +250,6 @@ fn guide_cleanup_command() -> Result<String> {
 /// A single member with the oldest etcd and without TLS is imported with its snapshot settings, and destroyed with its
 /// snapshots.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("scheduled-old")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -344,7 +342,6 @@ fn the_oldest_etcd_takes_snapshots_and_is_imported_with_them() -> Result<()> {
 /// A learner may lack data, which its snapshot would lack too. An apply promotes a learner as soon as it has caught up,
 /// so the test adds this one by hand.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_learner_takes_no_snapshot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("scheduled-learner")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

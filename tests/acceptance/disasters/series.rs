@@ -38,7 +38,6 @@ fn copying(lab: &Lab, store: &S3Server, hosts: &[&str], keep: u32) -> Result<Con
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_clusters_take_turns_in_one_folder() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("two-series")).only_hosts(&["a1", "b1"]).start()?;
     let store = S3Server::start(&lab)?;
@@ -93,7 +92,6 @@ fn two_clusters_take_turns_in_one_folder() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restore_that_is_interrupted_after_its_first_copy_is_finished() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("series-resumed")).only_hosts(&hosts).start()?;
@@ -123,7 +121,6 @@ fn a_restore_that_is_interrupted_after_its_first_copy_is_finished() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_empty_cluster_keeps_the_backup_at_its_path() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("series-path")).only_hosts(&["a1"]).start()?;
     let store = S3Server::start(&lab)?;
@@ -163,7 +160,6 @@ fn an_empty_cluster_keeps_the_backup_at_its_path() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn only_a_restored_cluster_deletes_earlier_series_for_room() -> Result<()> {
     const DIRECTORY: &str = "/var/lib/etcd-snapshots/main";
     const TAKE: &str = "systemctl start etcd-snapshot@main";

@@ -110,13 +110,11 @@ fn a_snapshot_is_taken_while_a_client_writes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_of_the_oldest_etcd_is_taken_by_the_newest_terraform() -> Result<()> {
     check_snapshot_under_load("snapshot-old", "1.15", "3.4.23", &HOSTS)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_failed_snapshot_names_its_cause_and_keeps_the_last_one() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("snapshot-place")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -147,7 +145,6 @@ fn a_failed_snapshot_names_its_cause_and_keeps_the_last_one() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_is_taken_before_a_change_of_version() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("snapshot-action")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

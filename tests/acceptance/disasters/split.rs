@@ -10,13 +10,11 @@ use crate::lab_prefix;
 use crate::messages::advice::{AdviceFollower, THREE_HOSTS, config_with_short_timeouts};
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_larger_part_of_a_split_cluster_stays() -> Result<()> {
     check_split_brain_is_repaired("split-1", &["c1"], "larger")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_smaller_part_of_a_split_cluster_stays() -> Result<()> {
     check_split_brain_is_repaired("split-2", &["a1", "b1"], "smaller")
 }

@@ -14,7 +14,6 @@ use crate::harness::unpacked_packages::install_package;
 use crate::lab_prefix;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_revoked_key_of_the_bucket_keeps_no_member_out() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("revoked-key")).only_hosts(&hosts).start()?;
@@ -41,7 +40,6 @@ fn a_revoked_key_of_the_bucket_keeps_no_member_out() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restore_needs_no_age_on_the_server() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("restore-no-age")).only_hosts(&["a1"]).start()?;
     let store = S3Server::start(&lab)?;

@@ -35,7 +35,6 @@ fn take_snapshot_to(terraform: &Terraform<'_>, name: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_quota_or_a_snapshot_that_does_not_fit_is_refused_and_no_alarm_is_silent() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("fitting")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -74,7 +73,6 @@ fn a_quota_or_a_snapshot_that_does_not_fit_is_refused_and_no_alarm_is_silent() -
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_bootstrapped_empty_keeps_the_snapshots_of_its_predecessor() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("successor")).only_hosts(&["a1"]).start()?;
     let (terraform, store) = (Terraform::new(&lab, "1.15")?, S3Server::start(&lab)?);
@@ -135,7 +133,6 @@ fn a_cluster_bootstrapped_empty_keeps_the_snapshots_of_its_predecessor() -> Resu
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn new_cas_shut_out_the_quorum_that_a_recovery_left_behind() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("old-quorum")).only_hosts(&hosts).start()?;
@@ -168,7 +165,6 @@ fn new_cas_shut_out_the_quorum_that_a_recovery_left_behind() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_changing_a_members_data_directory_works() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("other-directory")).only_hosts(&hosts).start()?;

@@ -93,7 +93,6 @@ fn begin_download(lab: &Lab, terraform: &Terraform<'_>) -> Result<BackgroundTerr
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_slow_snapshot_does_not_grow_the_database() -> Result<()> {
     let lab = lab_with_disk("thin-saved")?;
     let terraform = grown_cluster(&lab, 25)?;
@@ -113,7 +112,6 @@ fn a_slow_snapshot_does_not_grow_the_database() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_without_a_client_certificate_still_sends_a_snapshot() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("thin-borrowed")).only_hosts(&hosts).start()?;
@@ -125,7 +123,6 @@ fn a_member_without_a_client_certificate_still_sends_a_snapshot() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_stream_stops_before_the_quota_but_not_under_an_alarm() -> Result<()> {
     let lab = lab_with_disk("thin-stream")?;
     let terraform = grown_cluster(&lab, 25)?;
@@ -147,7 +144,6 @@ fn a_stream_stops_before_the_quota_but_not_under_an_alarm() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_interrupted_download_leaves_no_copy() -> Result<()> {
     let lab = lab_with_disk("thin-crash")?;
     let terraform = grown_cluster(&lab, 25)?;
@@ -173,7 +169,6 @@ fn an_interrupted_download_leaves_no_copy() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn each_etcd_version_saves_its_snapshot_on_the_server() -> Result<()> {
     for (version, system) in [("3.4.23", System::Debian12), ("3.5.30", System::Debian12), ("3.7.5", System::OpenRc)] {
         let lab =

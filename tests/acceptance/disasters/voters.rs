@@ -20,7 +20,6 @@ fn bootstrap_with_test_key<'a>(lab: &'a Lab, hosts: &[&'a str]) -> Result<Terraf
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_learner_does_not_block_a_recovery() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("no-vote")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = bootstrap_with_test_key(&lab, &THREE_HOSTS[..2])?;
@@ -43,7 +42,6 @@ fn a_learner_does_not_block_a_recovery() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_imported_survivor_is_recovered_without_the_voters_that_its_state_lacks() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("strangers")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = bootstrap_with_test_key(&lab, &THREE_HOSTS)?;
@@ -75,7 +73,6 @@ fn an_imported_survivor_is_recovered_without_the_voters_that_its_state_lacks() -
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_that_missed_a_shrinking_is_no_survivor_beside_a_stopped_one() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-list")).start()?;
     let terraform = bootstrap_with_test_key(&lab, &["a1", "a2", "b1", "b2", "c1"])?;
@@ -103,7 +100,6 @@ fn a_member_that_missed_a_shrinking_is_no_survivor_beside_a_stopped_one() -> Res
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn running_members_without_a_wal_join_again_one_by_one() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("no-wal")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = bootstrap_with_test_key(&lab, &THREE_HOSTS)?;
@@ -132,7 +128,6 @@ fn running_members_without_a_wal_join_again_one_by_one() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_survives_new_addresses_for_all_servers_at_once() -> Result<()> {
     let hosts = &THREE_HOSTS[..2];
     let mut lab = LabSpec::standard(&lab_prefix("all-moved")).only_hosts(hosts).start()?;
@@ -154,7 +149,6 @@ fn a_cluster_survives_new_addresses_for_all_servers_at_once() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_slow_restart_ends_with_the_actions_timeout() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("slow-restart")).only_hosts(&["a1"]).start()?;
     let terraform = bootstrap_with_test_key(&lab, &["a1"])?;
@@ -175,7 +169,6 @@ fn a_slow_restart_ends_with_the_actions_timeout() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_voter_that_was_added_by_hand_is_removed_before_its_server_joins() -> Result<()> {
     let four = ["a1", "b1", "c1", "a2"];
     let lab = LabSpec::standard(&lab_prefix("ghost")).only_hosts(&four).start()?;

@@ -21,7 +21,6 @@ fn assert_plan_warning(terraform: &Terraform<'_>, text: &str, code: &str, is_due
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plan_shows_the_effect_of_a_misspelled_name() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("misspelled")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -77,7 +76,6 @@ fn a_plan_shows_the_effect_of_a_misspelled_name() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_election_timeout_in_seconds_is_refused_and_a_short_one_can_be_reverted() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("seconds")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

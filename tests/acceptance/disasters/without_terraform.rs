@@ -15,7 +15,6 @@ const GUIDE_PATH: &str = "docs/guides/without-terraform.md";
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_next_apply_accepts_each_repair_from_a_shell() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("shell")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -63,7 +62,6 @@ fn the_next_apply_accepts_each_repair_from_a_shell() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_survivor_whose_database_is_ahead_of_its_log_keeps_its_data() -> Result<()> {
     let hosts = &HOSTS[..2];
     let lab = LabSpec::standard(&lab_prefix("shell-ahead")).only_hosts(hosts).start()?;

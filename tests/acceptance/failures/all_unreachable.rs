@@ -157,7 +157,6 @@ fn what_reaches_no_server_fails_and_claims_nothing() -> Result<()> {
 
 /// A new machine takes minutes to boot, so an apply waits for it. The apply logs at once what it waits for.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_logs_what_it_waits_for() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("waits")).only_hosts(&["a1"]).start()?;
     for minor in ["1.11", "1.15"] {

@@ -23,7 +23,6 @@ pub(crate) fn behind_a1(lab: &Lab, mut configuration: Configuration) -> Result<C
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_apply_removes_a_dead_bastion() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-bastion")).only_hosts(&HOSTS).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;

@@ -88,13 +88,11 @@ fn a_dead_server_is_removed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_dead_server_is_replaced_by_a_machine_under_its_name() -> Result<()> {
     check_dead_server_replacement("dead-new", &THREE_HOSTS, 0.0)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_survivor_waits_for_a_member_that_has_yet_to_join() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-unawaited")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
@@ -199,7 +197,6 @@ fn saved_state_path(lab: &Lab) -> std::path::PathBuf {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_down_server_does_not_keep_others_from_joining_and_leaving() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-away")).start()?;
     let mut fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
@@ -248,7 +245,6 @@ fn a_down_server_does_not_keep_others_from_joining_and_leaving() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-quorum")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
@@ -272,7 +268,6 @@ fn a_removal_that_would_break_quorum_is_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn lost_data_a_stale_learner_and_a_forced_replacement_take_one_apply_each() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-data")).start()?;
     let mut fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
@@ -317,7 +312,6 @@ fn lost_data_a_stale_learner_and_a_forced_replacement_take_one_apply_each() -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_last_member_is_not_replaced() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-last")).only_hosts(&["a1"]).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &["a1"])?;
@@ -328,7 +322,6 @@ fn the_last_member_is_not_replaced() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_whole_cluster_is_destroyed_without_member_removals() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dead-all")).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;

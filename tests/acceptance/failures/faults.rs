@@ -20,7 +20,6 @@ fn a_reboot_a_cut_and_a_power_cut_lose_no_acknowledged_write() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn reboots_of_all_and_a_long_cut_lose_no_acknowledged_write() -> Result<()> {
     check_no_write_is_lost("faults-whole", TestExtent::Full)
 }

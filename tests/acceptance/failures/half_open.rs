@@ -70,13 +70,11 @@ fn measure_leaderless_time(lab: &Lab, timeout: Duration) -> Result<Duration> {
 
 /// A joining etcd queries a1 first, whose member list is outdated.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_joins_while_the_first_peer_lags() -> Result<()> {
     check_join_with_lagging_peer("lagging", "false")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_joins_while_the_service_reconnects_the_first_peer() -> Result<()> {
     check_join_with_lagging_peer("lagging-on", "null")
 }
@@ -108,7 +106,6 @@ fn check_join_with_lagging_peer(name: &str, closes_connections: &str) -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn silent_connections_time_out_sooner() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("silent-5")).only_hosts(&THREE_HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
@@ -176,7 +173,6 @@ fn ports_from_b1_to_c1(lab: &Lab) -> Result<BTreeSet<String>> {
 /// Drops c1's data on the streams that b1 opened, as if c1 had closed them during a cut. b1 sends nothing on them, so
 /// it notices no loss, and c1 responds to the kernel's probes.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn silent_streams_are_dialed_again() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("silent-in")).only_hosts(&THREE_HOSTS).start()?;
     let fixture = ClusterFixture::bootstrap_with_config(&lab, &THREE_HOSTS, &config_without_reconnect(&lab, None)?)?;
@@ -219,7 +215,6 @@ fn silent_streams_are_dialed_again() -> Result<()> {
 /// silent connections, closes them, and continues. Linux alone would keep a member waiting for longer than the change's
 /// timeout.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rolling_change_continues_after_connections_fell_silent() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("silent-roll")).only_hosts(&THREE_HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;

@@ -130,7 +130,6 @@ fn an_apply_converges_after_the_ssh_connections_are_cut() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn ctrl_c_ends_an_apply_within_ten_seconds_and_saves_the_state() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("int-ctrlc")).only_hosts(&HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(50.0))?;

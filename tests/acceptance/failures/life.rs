@@ -36,14 +36,12 @@ const FALSE_ALARM_CODES: [&str; 4] = ["data-differs", "members-differ", "older-s
 const FALSE_ALARM_TEXTS: [&str; 2] = ["hold different data", "may be older than the cluster"];
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_short_life_converges_and_is_linearizable() -> Result<()> {
     // This seed sets and unsets `leader_networks`.
     run_random_life(SeededRng::with_seed(7), 4)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_life_that_begins_late_keeps_its_voters() -> Result<()> {
     // This seed replaces a machine.
     run_random_life(SeededRng::with_seed(432), 1)

@@ -63,7 +63,6 @@ fn check_cut_during_rolling_change(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cut_during_a_rolling_restart_converges() -> Result<()> {
     check_cut_during_rolling_change("cut-roll", "another option", 1, TESTED_ETCD_VERSION, |lab| {
         Ok(Configuration::new(lab, &FIVE_HOSTS, TESTED_ETCD_VERSION)?
@@ -72,7 +71,6 @@ fn a_cut_during_a_rolling_restart_converges() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_during_an_upgrade_converges() -> Result<()> {
     check_cut_during_rolling_change("cut-version", "3.5 to 3.6", 1, "3.5.30", |lab| {
         Configuration::new(lab, &FIVE_HOSTS, "3.6.16")
@@ -80,7 +78,6 @@ fn a_cut_during_an_upgrade_converges() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_during_a_ca_rotation_converges() -> Result<()> {
     check_cut_during_rolling_change("cut-rotate", "other authorities", 3, TESTED_ETCD_VERSION, |lab| {
         Ok(Configuration::new(lab, &FIVE_HOSTS, TESTED_ETCD_VERSION)?.with_cluster("tls", "{ ca_rotation = \"2027\" }"))
@@ -88,7 +85,6 @@ fn a_cut_during_a_ca_rotation_converges() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_three_become_five_converges() -> Result<()> {
     let lab = lab_with_latency("cut-grow")?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?;
@@ -104,7 +100,6 @@ fn a_cut_while_three_become_five_converges() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_five_become_three_converges() -> Result<()> {
     let lab = lab_with_latency("cut-shrink")?;
     let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
@@ -118,7 +113,6 @@ fn a_cut_while_five_become_three_converges() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_a_dead_server_is_removed_converges() -> Result<()> {
     let lab = lab_with_latency("cut-dead")?;
     let mut fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
@@ -139,7 +133,6 @@ fn delay_site_b(lab: &Lab) -> Result<()> {
 
 /// One of the servers that move is cut off, and the other one has the vote that the rest needs.
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_addresses_move_converges() -> Result<()> {
     let lab = lab_with_latency("cut-move")?;
     let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
@@ -161,7 +154,6 @@ fn a_cut_while_addresses_move_converges() -> Result<()> {
 /// Three configuration files were edited, and another member was stopped. Without that member, those that are not cut
 /// off are no quorum.
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_drift_is_repaired_converges() -> Result<()> {
     let lab = lab_with_latency("cut-drift")?;
     let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
@@ -183,7 +175,6 @@ fn a_cut_while_drift_is_repaired_converges() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_while_certificates_are_reissued_converges() -> Result<()> {
     let lab = lab_with_latency("cut-renew")?;
     let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;
@@ -208,7 +199,6 @@ fn a_cut_while_certificates_are_reissued_converges() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_during_an_adoption_converges() -> Result<()> {
     let lab = lab_with_latency("cut-adopt")?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -13,7 +13,6 @@ use crate::harness::user::stdout_of;
 use crate::lab_prefix;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_pause_in_a_roll_costs_only_another_observation() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("paused")).only_hosts(&hosts).start()?;

@@ -77,7 +77,6 @@ fn a_bootstrap_and_a_destroy_outlast_a_cut() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_change_of_config_outlasts_a_cut() -> Result<()> {
     let lab = lab_with_disks("cut-config").start()?;
     let configuration = Configuration::new(&lab, &HOSTS, NEW_VERSION)?;
@@ -90,7 +89,6 @@ fn a_change_of_config_outlasts_a_cut() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_upgrade_by_url_and_an_upload_outlast_a_cut() -> Result<()> {
     let lab = lab_with_disks("cut-upgrade").start()?;
     let archive = FileServer::start(&lab, "a1", NEW_VERSION)?;
@@ -109,7 +107,6 @@ fn an_upgrade_by_url_and_an_upload_outlast_a_cut() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn permits_outlast_a_cut_before_the_members_are_created() -> Result<()> {
     let lab = lab_with_disks("cut-permits").start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -126,7 +123,6 @@ fn permits_outlast_a_cut_before_the_members_are_created() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn links_outlast_a_cut_with_busybox_too() -> Result<()> {
     let lab = lab_with_disks("cut-links").start()?;
     lab.apply_quirk("b1", HostQuirk::Busybox)?;
@@ -135,7 +131,6 @@ fn links_outlast_a_cut_with_busybox_too() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_with_openrc_and_uutils_outlast_a_cut() -> Result<()> {
     let lab = lab_with_disks("cut-systems").with_system("a1", System::OpenRc);
     let lab = lab.with_system("b1", System::Debian13Uutils).start()?;
@@ -145,7 +140,6 @@ fn servers_with_openrc_and_uutils_outlast_a_cut() -> Result<()> {
 /// Releases that synced nothing have left empty and truncated files. Each round damages all servers, so no member can
 /// be queried.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_repairs_empty_and_truncated_files() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("cut-damage")).only_hosts(&HOSTS).start()?;
     let archive = FileServer::start(&lab, "a1", NEW_VERSION)?;

@@ -77,7 +77,6 @@ fn a_member_reconnects_by_itself_and_toggling_the_service_restarts_none() -> Res
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_leader_reconnects_under_openrc_with_busybox() -> Result<()> {
     let lab =
         LabSpec::standard(&lab_prefix("reconnect-rc")).only_hosts(&HOSTS).with_system("a1", System::OpenRc).start()?;
@@ -97,7 +96,6 @@ fn a_leader_reconnects_under_openrc_with_busybox() -> Result<()> {
 
 /// IPv6 has no NAT here, so a1's own firewall loses the connections that it has.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_reconnects_over_ipv6() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-6")).only_hosts(&HOSTS).dual_stack().start()?;
     let mut configuration = Configuration::new(&lab, &HOSTS, ETCD_3_6)?;
@@ -140,7 +138,6 @@ fn connection_counters(lab: &Lab, filter: &str) -> Result<Vec<(u64, u64)>> {
 const IDLE_OBSERVATION_MS: u64 = 12_000;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn idle_connections_of_other_programs_to_the_peer_port_survive() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-other")).only_hosts(&["a1", "a2"]).start()?;
     let _scene = ClusterFixture::bootstrap_with_version(&lab, &["a1"], ETCD_3_6)?;
@@ -167,7 +164,6 @@ impl Drop for FrozenDisk<'_> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_transfer_to_a_stalled_disk_survives() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-disk")).only_hosts(&HOSTS).start()?;
     lab.mount_slow_disk("c1", "/var/lib/etcd-members", 100_000)?;
@@ -211,7 +207,6 @@ const INSTALL_BROKEN_SS_SCRIPT: &str =
     "printf '#!/bin/sh\\n[ \"$1\" = -K ] || exec /bin/ss \"$@\"\\n' >/usr/local/sbin/ss; chmod 755 /usr/local/sbin/ss";
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn its_peers_reconnect_a_server_that_cannot_close_connections() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-peer")).only_hosts(&HOSTS).start()?;
     run_on(&lab, "b1", INSTALL_BROKEN_SS_SCRIPT)?;
@@ -221,7 +216,6 @@ fn its_peers_reconnect_a_server_that_cannot_close_connections() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_that_cannot_close_connections_gets_a_warning_and_a_clean_plan() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reconnect-not")).only_hosts(&HOSTS).start()?;
     run_on(&lab, "a1", "mv /bin/ss /bin/hidden")?;
@@ -260,7 +254,6 @@ fn a_server_that_cannot_close_connections_gets_a_warning_and_a_clean_plan() -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_service_follows_the_cluster_and_waits_for_a_server_that_is_down() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("reconnect-down")).only_hosts(&four).start()?;

@@ -22,7 +22,6 @@ fn start(name: &str, hosts: &[&str]) -> Result<(Lab, Configuration)> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_read_only_server_leaves_the_state_only_after_the_member_list() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
     let (lab, three) = start("sick-disk", &HOSTS)?;
@@ -52,7 +51,6 @@ fn a_read_only_server_leaves_the_state_only_after_the_member_list() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_drive_for_snapshots_that_hangs_stops_nothing_else() -> Result<()> {
     let (lab, plain) = start("sick-mount", &["a1"])?;
     let plain = plain.with_member("on_destroy", "\"delete_data\"");
@@ -77,7 +75,6 @@ fn a_drive_for_snapshots_that_hangs_stops_nothing_else() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_drive_that_root_cannot_write_gives_its_real_error() -> Result<()> {
     let (lab, plain) = start("sick-drive", &["a1"])?;
     let terraform = &ClusterFixture::bootstrap(&lab, &["a1"])?.terraform;
@@ -94,7 +91,6 @@ fn a_drive_that_root_cannot_write_gives_its_real_error() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_failed_watcher_of_the_hosts_file_is_named_with_its_cause() -> Result<()> {
     let (lab, _) = start("sick-watcher", &["a1"])?;
     let terraform = &ClusterFixture::bootstrap(&lab, &["a1"])?.terraform;
@@ -113,7 +109,6 @@ fn a_failed_watcher_of_the_hosts_file_is_named_with_its_cause() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_drive_for_snapshots_gets_the_time_to_wake() -> Result<()> {
     let (lab, plain) = start("sleeping-drive", &["a1"])?;
     let plain = plain.with_member("on_destroy", "\"delete_data\"");

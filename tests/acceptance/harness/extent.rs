@@ -1,5 +1,4 @@
-//! A long test has a short core, which runs for every change, and a full form with all variations, which runs in a
-//! slice of the slow tests.
+//! A long test has a short core, and a full form with all variations.
 
 /// How much of a long test runs.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -74,7 +74,6 @@ fn apply_and_assert_empty_plan(terraform: &Terraform<'_>) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn each_new_machine_takes_the_address_that_the_last_one_freed() -> Result<()> {
     let (mut lab, mut state) = (single_network_lab("k3s-anew")?, String::new());
     with_state(&lab, &mut state, apply_and_assert_empty_plan)?;
@@ -111,7 +110,6 @@ fn each_new_machine_takes_the_address_that_the_last_one_freed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_living_member_keeps_its_address_and_no_neighbor_gets_it() -> Result<()> {
     let (mut lab, mut state) = (single_network_lab("k3s-taken")?, String::new());
     with_state(&lab, &mut state, apply_and_assert_empty_plan)?;
@@ -141,7 +139,6 @@ fn answers_arp(lab: &Lab, address: &str) -> Result<bool> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_does_not_claim_its_old_private_address() -> Result<()> {
     let mut lab = k3s_lab("k3s-arp", &["a1", "a2"])?;
     let state = {
@@ -174,7 +171,6 @@ fn a_server_does_not_claim_its_old_private_address() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_machine_waits_for_a_quorum() -> Result<()> {
     let (mut lab, mut state) = (single_network_lab("k3s-retire")?, String::new());
     with_state(&lab, &mut state, apply_and_assert_empty_plan)?;
@@ -190,7 +186,6 @@ fn a_new_machine_waits_for_a_quorum() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_pool_that_tailscale_drops_is_refused_before_it_is_stored() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = k3s_lab("k3s-tailscale", &hosts)?;
@@ -221,7 +216,6 @@ fn a_pool_that_tailscale_drops_is_refused_before_it_is_stored() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_replaced_server_waits_for_the_api_server_and_for_the_end_of_its_node() -> Result<()> {
     let lab = single_network_lab("k3s-finalizer")?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -242,7 +236,6 @@ fn a_replaced_server_waits_for_the_api_server_and_for_the_end_of_its_node() -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_machine_joins_without_the_node_of_its_predecessor() -> Result<()> {
     let (mut lab, mut state) = (single_network_lab("k3s-node")?, String::new());
     let mut apply = |lab: &Lab| {

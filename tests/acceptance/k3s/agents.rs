@@ -20,7 +20,6 @@ pub(super) fn server_attribute(terraform: &Terraform<'_>, server: &str, name: &s
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_agent_token_reaches_all_servers_before_another_one_joins() -> Result<()> {
     let lab = k3s_lab("k3s-agents", &SERVERS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -58,7 +57,6 @@ fn an_agent_token_reaches_all_servers_before_another_one_joins() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_agent_in_the_servers_network_joins_at_the_private_url() -> Result<()> {
     let lab = k3s_lab_with_interfaces("k3s-near", &["a1", "a2"], &["a1", "a2"])?;
     allow_only(&lab, &flows_with_agents(&lab, "k3s_flows", &["a1"], &["a2"], "")?)?;

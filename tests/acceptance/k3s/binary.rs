@@ -26,7 +26,6 @@ fn a_replaced_binary_is_detected_and_repaired() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_uploaded_binary_that_was_replaced_is_installed_again() -> Result<()> {
     check_replaced_binary_is_repaired("k3s-sum-whole", TestExtent::Full)
 }
@@ -82,7 +81,6 @@ fn check_replaced_binary_is_repaired(name: &str, extent: TestExtent) -> Result<(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_users_k3s_stays_in_the_providers_directory() -> Result<()> {
     let lab = k3s_lab("k3s-own", &["a1"])?;
     let own = "/usr/local/lib/etcd-k3s/mine/k3s";
@@ -105,7 +103,6 @@ fn the_users_k3s_stays_in_the_providers_directory() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_refused_downgrade_leaves_the_binary_of_an_upgrade_controller() -> Result<()> {
     let lab = k3s_lab("k3s-controller", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -130,7 +127,6 @@ fn a_refused_downgrade_leaves_the_binary_of_an_upgrade_controller() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn v1_37_needs_v1_36_2_first() -> Result<()> {
     let lab = k3s_lab("k3s-etcd-37", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -20,7 +20,6 @@ fn set_certificate_days_left(lab: &Lab, host: &str, days: i32) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_apply_renews_expired_certificates() -> Result<()> {
     let lab = k3s_lab("k3s-ended", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -77,7 +76,6 @@ fn one_apply_renews_expired_certificates() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn expiring_certificates_and_triggers_cause_rolling_restarts() -> Result<()> {
     let lab = k3s_lab("k3s-renewal", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -120,7 +118,6 @@ fn expiring_certificates_and_triggers_cause_rolling_restarts() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_expired_client_certificate_is_not_borrowed() -> Result<()> {
     let lab = k3s_lab("k3s-borrow", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -15,7 +15,6 @@ fn has_token(lab: &Lab, host: &str) -> Result<bool> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn only_the_last_server_keeps_the_token_and_the_keys() -> Result<()> {
     let lab = k3s_lab("k3s-keys", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -46,7 +45,6 @@ fn only_the_last_server_keeps_the_token_and_the_keys() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn with_a_datastore_only_the_last_server_keeps_the_token() -> Result<()> {
     let lab = k3s_lab("k3s-keys-store", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -20,7 +20,6 @@ fn bootstrap_on_disks(lab: &Lab) -> Result<(Terraform<'_>, K3sConfiguration, Str
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_k3s_disk_that_is_not_mounted_is_not_lost_data() -> Result<()> {
     let lab = k3s_lab("k3s-unmounted", &HOSTS)?;
     let (terraform, three, before) = bootstrap_on_disks(&lab)?;
@@ -36,7 +35,6 @@ fn a_k3s_disk_that_is_not_mounted_is_not_lost_data() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn new_k3s_machines_continue_with_the_old_volumes() -> Result<()> {
     let lab = k3s_lab("k3s-own-data", &HOSTS)?;
     let (terraform, _, before) = bootstrap_on_disks(&lab)?;

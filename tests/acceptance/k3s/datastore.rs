@@ -28,7 +28,6 @@ impl WebServer {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_runs_on_members_of_an_etcd_cluster() -> Result<()> {
     let lab = k3s_lab("k3s-store", &HOSTS)?;
     let web = WebServer::start(&lab)?;
@@ -128,7 +127,6 @@ fn k3s_runs_on_members_of_an_etcd_cluster() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_with_all_endpoints_needs_no_member_of_its_own() -> Result<()> {
     const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
     let lab = k3s_lab("k3s-all", &THREE_HOSTS)?;
@@ -159,7 +157,6 @@ fn k3s_with_all_endpoints_needs_no_member_of_its_own() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_rules_for_pods_are_added_and_removed_and_a_server_may_lack_nftables() -> Result<()> {
     let lab = k3s_lab("k3s-no-nft", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -4,7 +4,6 @@ use super::*;
 use crate::failures::dead_bastion::{HOSTS, behind_a1};
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_apply_removes_a_dead_bastion_of_k3s() -> Result<()> {
     let lab = k3s_lab("k3s-bastion", &HOSTS)?;
     let mut terraform = Terraform::new(&lab, "1.15")?;

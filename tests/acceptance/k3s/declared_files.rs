@@ -7,7 +7,6 @@ use crate::harness::reinstall::{HostKey, reinstall};
 const DIRECTORY: &str = "/etc/rancher/k3s";
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn files_restart_k3s_only_for_a_new_text_and_no_other_text_is_lost() -> Result<()> {
     let lab = k3s_lab("k3s-files", &["a1"])?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
@@ -58,7 +57,6 @@ fn files_restart_k3s_only_for_a_new_text_and_no_other_text_is_lost() -> Result<(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_replaced_machine_has_its_files_before_k3s_starts() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
     let lab = k3s_lab("k3s-files-replaced", &HOSTS)?;
@@ -86,7 +84,6 @@ fn a_replaced_machine_has_its_files_before_k3s_starts() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_typo_in_the_registries_of_a_new_cluster_is_shown_and_can_be_corrected() -> Result<()> {
     let lab = k3s_lab("k3s-files-typo", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -15,7 +15,6 @@ fn without_backend(lab: &Lab, hosts: &[&str]) -> Result<K3sConfiguration> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_cluster_encrypts_in_one_network_and_an_import_reads_that() -> Result<()> {
     let lab = k3s_lab("k3s-defaults", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -35,7 +34,6 @@ fn a_new_cluster_encrypts_in_one_network_and_an_import_reads_that() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_without_the_defaults_keeps_its_options_and_never_returns_to_vxlan() -> Result<()> {
     let lab = k3s_lab("k3s-no-defaults", &["a1", "a2"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -67,7 +65,6 @@ fn a_cluster_without_the_defaults_keeps_its_options_and_never_returns_to_vxlan()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_default_overrides_the_servers_own_file_at_the_first_start() -> Result<()> {
     let lab = k3s_lab("k3s-own-file", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -100,7 +97,6 @@ fn no_default_overrides_the_servers_own_file_at_the_first_start() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_that_runs_with_its_own_range_still_grows() -> Result<()> {
     let hosts = ["a1", "a2"];
     let lab = k3s_lab("k3s-own-range", &hosts)?;

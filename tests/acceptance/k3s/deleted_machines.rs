@@ -4,7 +4,6 @@ use super::*;
 use crate::changes::deleted_machines::{render_with_machines, shrink};
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_k3s_shrink_neither_waits_for_deleted_machines_nor_warns_of_them() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = k3s_lab("k3s-deleted", &hosts)?;

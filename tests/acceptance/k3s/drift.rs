@@ -4,7 +4,6 @@ use super::*;
 use crate::harness::observe::run_on;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_disabled_k3s_and_loose_files_are_repaired_in_place() -> Result<()> {
     let lab = k3s_lab("k3s-drift", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -22,7 +22,6 @@ action "etcd_move_leader" "move" {
 "#;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_status_of_k3s_shows_a_broken_route_and_a_stopped_server_and_the_leader_moves() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
     let lab = k3s_lab("k3s-status", &HOSTS)?;
@@ -66,7 +65,6 @@ fn the_status_of_k3s_shows_a_broken_route_and_a_stopped_server_and_the_leader_mo
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn other_blocks_refuse_k3s_in_the_plan_and_do_not_stop_its_destroy() -> Result<()> {
     let lab = k3s_lab("k3s-other-blocks", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -98,7 +96,6 @@ fn other_blocks_refuse_k3s_in_the_plan_and_do_not_stop_its_destroy() -> Result<(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_status_of_k3s_measures_and_names_a_link() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "d1"];
     let lab = LabSpec::standard(&lab_prefix("k3s-link-status"))

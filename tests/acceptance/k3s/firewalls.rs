@@ -4,7 +4,6 @@ use super::*;
 use crate::networks::firewalls::{allow_only, flows};
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_forms_and_grows_behind_firewalls_made_of_its_flows() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "b1", "a2"];
     let lab = k3s_lab("k3s-flows", &HOSTS)?;
@@ -19,7 +18,6 @@ fn k3s_forms_and_grows_behind_firewalls_made_of_its_flows() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_joining_server_waits_for_its_ports_and_names_them() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
     let lab = k3s_lab("k3s-closed", &HOSTS)?;

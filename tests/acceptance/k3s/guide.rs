@@ -17,7 +17,6 @@ fn recover_from_host(lab: &Lab, host: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn data_comes_back_after_a_destroy_and_after_a_lost_quorum() -> Result<()> {
     let lab = k3s_lab("k3s-guide", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -133,13 +133,11 @@ fn form_cluster(lab: &Lab) -> Result<Terraform<'_>> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_translation_opens_no_port_of_ufw_and_closes_none() -> Result<()> {
     form_cluster(&guarded_lab("k3s-ufw", start_ufw)?)?.assert_empty_plan()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_translation_opens_no_port_of_firewalld_and_closes_none() -> Result<()> {
     let lab = guarded_lab("k3s-firewalld", start_firewalld)?;
     let terraform = form_cluster(&lab)?;
@@ -159,7 +157,6 @@ fn the_translation_opens_no_port_of_firewalld_and_closes_none() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kernel_without_dynamic_sets_lets_nobody_past_firewalld() -> Result<()> {
     let (servers, stranger) = (["a1", "b1"], "c1");
     let lab = k3s_lab_with_interfaces("k3s-basic", &["a1", "b1", stranger], &["a1"])?;

@@ -26,7 +26,6 @@ fn k3s_forms_on_two_interfaces_grows_loses_a_server_and_is_destroyed() -> Result
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_interface_of_flannel_is_the_users_choice_if_there_is_one() -> Result<()> {
     let lab = k3s_lab_with_interfaces("k3s-iface", &["a1"], &["a1"])?;
     pods::fake_wireguard_failure(&lab, "a1", "nothing")?;
@@ -51,20 +50,17 @@ fn the_interface_of_flannel_is_the_users_choice_if_there_is_one() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_server_whose_private_link_is_down_is_named() -> Result<()> {
     check_restart_with_a2_link_down("b1")
 }
 
 /// The restarted k3s can't reach the leader, so it never becomes ready.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_leader_whose_private_link_is_down_is_named() -> Result<()> {
     check_restart_with_a2_link_down("a2")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_server_whose_private_link_to_the_leader_is_down_is_named() -> Result<()> {
     check_restart_with_a2_link_down("a1")
 }

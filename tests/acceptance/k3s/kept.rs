@@ -1,8 +1,9 @@
-//! k3s clusters that earlier builds have made. The directories `kept*` have their states and
-//! the files of their servers.
+//! k3s clusters that earlier builds have made. The fixtures `k3s*` have their states and the files of their servers.
 
 use std::fs;
 use std::path::Path;
+
+use etcd_lab::Fixture;
 
 use super::agents::{admits_agent, server_attribute};
 use super::*;
@@ -67,7 +68,6 @@ fn write_fixture_state(lab: &Lab, terraform: &Terraform<'_>, kept: &Path) -> Res
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_k3s_cluster_is_taken_over_without_a_restart() -> Result<()> {
     let lab = k3s_lab_with_interfaces("k3s-kept", &HOSTS, &HOSTS)?;
     start_from_fixture(&lab, &Fixture::unpack("k3s"))?;
@@ -93,7 +93,6 @@ fn a_kept_k3s_cluster_is_taken_over_without_a_restart() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_k3s_cluster_keeps_its_agent_token() -> Result<()> {
     let lab = k3s_lab_with_interfaces("k3s-kept-token", &HOSTS, &HOSTS)?;
     let kept = Fixture::unpack("k3s-agent-token");
@@ -123,7 +122,6 @@ fn a_kept_k3s_cluster_keeps_its_agent_token() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_k3s_cluster_still_owns_its_files() -> Result<()> {
     let lab = k3s_lab_with_interfaces("k3s-kept-files", &HOSTS, &HOSTS)?;
     let kept = Fixture::unpack("k3s-files");

@@ -19,7 +19,6 @@ fn with_late_address(lab: &Lab, mut k3s: K3sConfiguration, host: &str) -> Result
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_urls_of_a_server_stay_known_while_another_is_added() -> Result<()> {
     let lab = k3s_lab("k3s-known-urls", &HOSTS[..2])?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -8,7 +8,6 @@ use crate::networks::layout_edits::{
 };
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn neither_a_closed_path_nor_empty_machines_may_break_the_quorum() -> Result<()> {
     let (hosts, all) = (["a1", "b2", "c1"], ["a1", "a2", "b1", "b2", "c1"]);
     let lab = k3s_lab_with_interfaces("k3s-edits", &all, &["a1", "b2"])?;
@@ -43,7 +42,6 @@ fn in_separate_networks(base: Configuration) -> Configuration {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn networks_merge_only_if_the_peer_port_is_open() -> Result<()> {
     let lab = lab_of_one_site("k3s-merge")?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -62,7 +60,6 @@ fn networks_merge_only_if_the_peer_port_is_open() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn leaving_a_vpn_names_the_old_certificates() -> Result<()> {
     let lab = lab_of_one_site("k3s-vpn")?;
     let terraform = Terraform::new(&lab, "1.15")?;

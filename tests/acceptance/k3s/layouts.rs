@@ -79,19 +79,16 @@ fn pods_work_on_two_interfaces_with_embedded_etcd() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn pods_work_on_two_interfaces_with_a_datastore() -> Result<()> {
     check_pods_in_each_layout("k3s-two-store", &HOSTS, K3sStorage::Datastore)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn pods_work_behind_nat_with_embedded_etcd() -> Result<()> {
     check_pods_in_each_layout("k3s-nat-own", &[], K3sStorage::Embedded)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn pods_work_behind_nat_with_a_datastore() -> Result<()> {
     check_pods_in_each_layout("k3s-nat-store", &[], K3sStorage::Datastore)
 }

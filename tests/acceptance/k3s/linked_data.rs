@@ -7,7 +7,6 @@ use crate::harness::observe::run_on;
 const DB: &str = "/var/lib/rancher/k3s/server/db";
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_removed_k3s_server_rejoins_on_its_disk() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
     let lab = k3s_lab("k3s-rejoin-disk", &HOSTS)?;
@@ -36,7 +35,6 @@ fn a_removed_k3s_server_rejoins_on_its_disk() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn delete_data_deletes_only_the_entries_of_k3s_behind_a_link() -> Result<()> {
     let lab = k3s_lab("k3s-linked", &["a1"])?;
     let prepare = "set -e; mkdir -p /var/lib/rancher /srv/k3s/server /srv/k3s/storage /srv/fast /srv/volume; cd /srv
@@ -55,7 +53,6 @@ fn delete_data_deletes_only_the_entries_of_k3s_behind_a_link() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_disk_for_only_the_member_serves_the_next_k3s_cluster() -> Result<()> {
     let lab = k3s_lab("k3s-member-disk", &["a1"])?;
     add_disk(&lab, "a1", &format!("{DB}/etcd"))?;

@@ -10,7 +10,6 @@ use crate::harness::reinstall::{HostKey, reinstall};
 use crate::harness::terraform::Terraform;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn new_machines_do_not_bootstrap_the_k3s_cluster_again() -> Result<()> {
     let lab = k3s_lab("k3s-lost", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -47,7 +46,6 @@ fn new_machines_do_not_bootstrap_the_k3s_cluster_again() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_replaced_instance_gets_its_k3s_in_the_same_apply() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = k3s_lab("k3s-instance", &hosts)?;
@@ -68,7 +66,6 @@ fn a_replaced_instance_gets_its_k3s_in_the_same_apply() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_lost_cluster_is_replaced_at_other_addresses_and_again_for_its_token() -> Result<()> {
     let lab = k3s_lab("k3s-elsewhere", &["a1", "a2"])?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
@@ -98,7 +95,6 @@ fn a_lost_cluster_is_replaced_at_other_addresses_and_again_for_its_token() -> Re
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_destroy_that_reaches_no_k3s_server_keeps_the_state() -> Result<()> {
     let lab = k3s_lab("k3s-job", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -109,7 +105,6 @@ fn a_destroy_that_reaches_no_k3s_server_keeps_the_state() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_without_a_wal_is_not_restarted_and_no_refused_change_stops_its_destroy() -> Result<()> {
     let lab = k3s_lab("k3s-no-wal", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -11,7 +11,6 @@ fn host_files_and_processes(lab: &Lab) -> Result<Vec<String>> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn names_stay_with_their_machines_and_voters_in_the_map() -> Result<()> {
     let lab = k3s_lab("k3s-names", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -81,7 +81,6 @@ fn a_cluster_whose_state_was_lost_is_imported() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn create_before_destroy_leaves_k3s_servers_running() -> Result<()> {
     let lab = k3s_lab("k3s-objects", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -195,7 +194,6 @@ fn create_before_destroy_leaves_k3s_servers_running() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_renamed_k3s_server_needs_moved() -> Result<()> {
     let lab = k3s_lab("k3s-moved", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -4,7 +4,6 @@ use super::*;
 use crate::harness::observe::run_on;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_empty_list_stays_one_and_a_misspelled_option_is_named() -> Result<()> {
     let lab = k3s_lab("k3s-options", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;

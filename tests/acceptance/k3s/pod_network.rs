@@ -54,7 +54,6 @@ fn link_iptables(lab: &Lab, dir: &str, program: &str) -> Result<String> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_removal_deletes_the_network_of_its_pods_and_no_other() -> Result<()> {
     let lab = k3s_lab("k3s-pod-rules", &["a1"])?;
     install_package(&lab, "a1", "firewalld")?;

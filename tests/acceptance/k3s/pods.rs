@@ -5,7 +5,6 @@ use crate::harness::observe::run_on;
 use crate::harness::unpacked_packages::install_package;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_destroy_ends_containers_in_other_control_groups() -> Result<()> {
     let lab = k3s_lab("k3s-shim", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -39,7 +38,6 @@ END
         ./pause process pause & sh process database & sh process stubborn & wait' </dev/null >/dev/null 2>&1 &"#;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn containers_may_save_before_they_are_killed_unless_their_data_is_deleted() -> Result<()> {
     let lab = k3s_lab("k3s-grace", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -56,7 +54,6 @@ fn containers_may_save_before_they_are_killed_unless_their_data_is_deleted() -> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn secrets_encryption_is_turned_on_by_the_procedure_of_the_error() -> Result<()> {
     const TWO_HOSTS: [&str; 2] = ["a1", "a2"];
     let lab = k3s_lab("k3s-encrypt", &TWO_HOSTS)?;
@@ -87,7 +84,6 @@ fn secrets_encryption_is_turned_on_by_the_procedure_of_the_error() -> Result<()>
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_installed_binary_gets_the_selinux_label_of_k3s_at_each_start() -> Result<()> {
     let lab = k3s_lab("k3s-label", &["a1"])?;
     lab.write_file("a1", "/usr/local/bin/chcon", b"#!/bin/sh\necho \"$*\" >>/root/labelled\nexit 1\n")?;
@@ -111,7 +107,6 @@ pub(super) fn fake_wireguard_failure(lab: &Lab, host: &str, name: &str) -> Resul
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn wireguard_is_tested_and_an_exit_after_ready_is_a_failure() -> Result<()> {
     let lab = k3s_lab("k3s-wireguard", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -129,7 +124,6 @@ fn wireguard_is_tested_and_an_exit_after_ready_is_a_failure() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_server_leaves_vxlan_while_one_lacks_wireguard() -> Result<()> {
     let lab = k3s_lab("k3s-half", &["a1", "a2"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -156,7 +150,6 @@ fn start_wireguard(lab: &Lab, host: &str, interface: &str, port: u16) -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn only_flannel_may_hold_the_port_of_wireguard() -> Result<()> {
     let lab = k3s_lab("k3s-wg-port", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;

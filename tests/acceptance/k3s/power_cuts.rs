@@ -27,7 +27,6 @@ fn assert_cluster_intact(lab: &Lab, terraform: &Terraform) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_k3s_bootstrap_outlasts_a_power_cut() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("k3s-cut")).only_hosts(&HOSTS);
     let lab = lab.with_disk("a1", FileSystem::Ext4).with_disk("b1", FileSystem::Xfs).start()?;
@@ -42,7 +41,6 @@ fn a_k3s_bootstrap_outlasts_a_power_cut() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_repairs_empty_files_of_k3s() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("k3s-damage")).only_hosts(&HOSTS).start()?;
     let terraform = bootstrap_cluster(&lab)?;

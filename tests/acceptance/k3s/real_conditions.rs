@@ -10,7 +10,6 @@ use crate::usage::kubernetes::{self, API_SERVER_FLAGS, CONFIG_MAPS_PATH, CURL_CO
 const THREE_HOSTS: [&str; 3] = ["a1", "a2", "b1"];
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_forms_with_two_outbound_only_servers() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("k3s-homes")).only_hosts(&["a1", "a2"]).with_site(Site::new(
         "D",
@@ -73,7 +72,6 @@ fn k3s_forms_with_two_outbound_only_servers() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rotated_token_a_rebuilt_machine_and_a_skipped_version_are_handled() -> Result<()> {
     let lab = k3s_lab("k3s-field", &THREE_HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -128,7 +126,6 @@ fn address_translation_carries_wireguard_and_stays_while_rke2_runs() -> Result<(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn k3s_trusts_a_new_ca_before_its_datastore_uses_it() -> Result<()> {
     let lab = k3s_lab("k3s-trust", &["a1"])?;
     lab.apply_quirk("a1", HostQuirk::ReadOnlyUsr)?;

@@ -16,7 +16,6 @@ fn assert_apply_refused(terraform: &Terraform, words: &[&str]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_of_each_refusal_works() -> Result<()> {
     let lab = k3s_lab("k3s-refused", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -62,7 +61,6 @@ fn the_advice_of_each_refusal_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_refused_restart_reports_which_server_is_down_and_why() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
     const FOUR_HOSTS: [&str; 4] = ["a1", "a2", "b1", "b2"];
@@ -91,7 +89,6 @@ fn a_refused_restart_reports_which_server_is_down_and_why() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_removing_the_first_counted_server_works() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
     let lab = k3s_lab("k3s-list", &HOSTS)?;
@@ -113,7 +110,6 @@ fn the_advice_on_removing_the_first_counted_server_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_k3s_server_whose_clock_is_far_off_is_named() -> Result<()> {
     let lab = k3s_lab("k3s-clock", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.11")?;

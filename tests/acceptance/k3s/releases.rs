@@ -35,7 +35,6 @@ fn publish_release(lab: &Lab, host: &str, version: &str, sum: &str) -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_version_alone_installs_and_upgrades_k3s() -> Result<()> {
     let lab = k3s_lab("k3s-release", &HOSTS)?;
     let (first, next) = ("v1.36.3+k3s1", "v1.36.4+k3s1");

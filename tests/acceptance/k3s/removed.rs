@@ -40,7 +40,6 @@ fn cluster_ids(lab: &Lab, hosts: &[&str]) -> Result<BTreeSet<String>> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_with_the_data_of_another_one_is_never_taken_for_it() -> Result<()> {
     const HOSTS: [&str; 3] = ["a1", "a2", "b1"];
     let lab = k3s_lab("k3s-copied", &HOSTS)?;
@@ -105,7 +104,6 @@ fn a_member_that_was_taken_out_joins_again_and_bootstraps_nothing() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn members_that_were_removed_while_stopped_join_again() -> Result<()> {
     check_removed_member_rejoins("k3s-removed-whole", TestExtent::Full)
 }

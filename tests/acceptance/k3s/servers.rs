@@ -44,14 +44,12 @@ fn servers_come_and_go_and_the_first_is_nothing_special() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_are_upgraded_lost_damaged_and_replaced() -> Result<()> {
     check_servers_join_and_leave("k3s-go-whole", TestExtent::Full)
 }
 
 /// `tests/slow real-k3s` runs this, so it may use nothing that only the stand-in has.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_joins_across_nat_and_the_first_one_leaves() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = k3s_lab("k3s-nat-join", &hosts)?;
@@ -273,7 +271,6 @@ fn destroy_and_assert_clean(lab: &Lab, terraform: &Terraform<'_>, hosts: &[&str]
 
 /// A second network changes flannel's addresses, which all servers have to share.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_servers_restart_for_the_options_that_a_third_one_needs() -> Result<()> {
     let all = ["a1", "a2", "b1"];
     let lab = k3s_lab("k3s-two-three", &all)?;

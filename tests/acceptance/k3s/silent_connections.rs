@@ -10,7 +10,6 @@ use crate::harness::observe::run_on;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_is_restarted_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
     let lab = k3s_lab("k3s-believed", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -44,7 +43,6 @@ fn report_nat_loss_recovery(lab: &Lab, timeout: std::time::Duration) -> Result<S
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_reconnects_by_itself_and_the_service_restarts_none() -> Result<()> {
     let service = "systemctl is-active etcd-reconnect@k3s_main";
     let lab = k3s_lab("k3s-reconnect", &HOSTS)?;

@@ -29,7 +29,6 @@ fn assert_snapshot_was_restored(lab: &Lab, terraform: &Terraform<'_>) -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
     let lab = k3s_lab("k3s-snapshots", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -95,7 +94,6 @@ fn a_snapshot_is_restored_in_place_and_on_new_machines() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_guide_restores_no_data_that_disagrees_with_the_encryption() -> Result<()> {
     let lab = k3s_lab("k3s-disagrees", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -22,7 +22,6 @@ fn has_started_with_former_token(lab: &Lab, host: &str) -> Result<bool> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_that_was_stopped_during_a_rotation_starts_again() -> Result<()> {
     let lab = k3s_lab("k3s-rotation", &HOSTS)?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -55,7 +54,6 @@ const REFUSING_DROP_IN: &str = "[Service]\nExecStartPre=/bin/sh -c 'grep -q earl
     echo level=error harmless; echo level=fatal bootstrap data already found and encrypted with different token; exit 1; }'\n";
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_used_datastore_opens_with_the_token_that_the_error_finds() -> Result<()> {
     let lab = k3s_lab("k3s-used-store", &["a1"])?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -8,7 +8,6 @@ const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 /// `tests/slow real-k3s` runs this, so it may use nothing that only the stand-in has.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn servers_with_the_same_address_stay_one_cluster_through_reboots_and_changes() -> Result<()> {
     let lab = k3s_lab("k3s", &HOSTS)?;
     let before = HostFingerprints::take(&lab)?;
@@ -215,7 +214,6 @@ fn assert_token_is_not_exposed(lab: &Lab, terraform: &Terraform) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn only_rules_for_other_networks_need_fib() -> Result<()> {
     const WITHOUT_FIB_SCRIPT: &str = r#"#!/bin/sh
 [ "$1" = -c ] || exec /usr/sbin/nft.whole "$@"

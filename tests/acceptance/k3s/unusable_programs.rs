@@ -8,7 +8,6 @@ use crate::harness::background_server::BackgroundServer;
 use crate::harness::observe::run_on;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_server_stops_for_a_k3s_that_cannot_run() -> Result<()> {
     let lab = k3s_lab("k3s-unusable", &["a1"])?;
     run_on(&lab, "a1", "mount --bind /tmp /tmp && mount -o remount,bind,noexec /tmp")?;

@@ -11,7 +11,6 @@ const BUSY_VOLUME_SCRIPT: &str = "set -e
     mkdir -p '/var/lib/kubelet/pods/idle'; mount -t tmpfs tmpfs /var/lib/kubelet/pods/idle";
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_volume_in_use_outlives_the_data_of_its_server() -> Result<()> {
     let lab = k3s_lab("k3s-volumes", &["a1", "a2"])?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -61,7 +60,6 @@ fn a_volume_in_use_outlives_the_data_of_its_server() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_replaced_server_keeps_what_the_user_and_the_pods_put_there() -> Result<()> {
     const REPLACE_OPTION: &str = "-replace=etcd_k3s_server.this[\"a2\"]";
     const FILES: &str = "storage/volume/file agent/images/own.tar server/manifests/own.yaml server/audit.yaml";
@@ -96,7 +94,6 @@ fn a_replaced_server_keeps_what_the_user_and_the_pods_put_there() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_replacement_follows_a_keep_data_that_is_new_in_the_same_apply() -> Result<()> {
     let lab = k3s_lab("k3s-keeps", &["a1", "a2"])?;
     let terraform = Terraform::new(&lab, "1.11")?;

@@ -117,7 +117,6 @@ pub(crate) fn advised_cleanup(text: &str) -> Result<String> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_a_members_data_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-data")).start()?;
     let user = AdviceFollower::new(&lab)?;
@@ -181,7 +180,6 @@ fn advice_about_a_members_data_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_a_lost_quorum_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-quorum")).only_hosts(&THREE_HOSTS).start()?;
     let user = AdviceFollower::new(&lab)?;
@@ -265,7 +263,6 @@ fn advice_for_a_lost_quorum_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_a_refused_bootstrap_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-found")).start()?;
     let user = AdviceFollower::new(&lab)?;
@@ -326,7 +323,6 @@ fn advice_for_a_refused_bootstrap_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_miscellaneous_refusals_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-other")).only_hosts(&THREE_HOSTS).start()?;
     let user = AdviceFollower::new(&lab)?;

@@ -37,7 +37,6 @@ fn make_expiring_ca(dir: &Path, name: &str, end: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_cas_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-ca")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -175,20 +174,17 @@ fn check_expired_user_cas(test: &str, kinds: &[&str], target: Option<&str>) -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_an_expired_peer_ca_works() -> Result<()> {
     check_expired_user_cas("ended-peers", &["peer"], None)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_two_expired_cas_works_if_the_cluster_is_applied_first() -> Result<()> {
     check_expired_user_cas("ended-both", &["peer", "client"], Some("etcd_cluster.main"))
 }
 
 /// Simulates a cluster ten years after its bootstrap, when the CAs that it generated have expired.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_expired_generated_cas_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("ended-made")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -37,7 +37,6 @@ fn wipe_member_data(lab: &Lab, hosts: &[&str]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_a_refused_recovery_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-recovery")).only_hosts(&THREE_HOSTS).start()?;
     let user = AdviceFollower::new(&lab)?;
@@ -96,7 +95,6 @@ fn assert_action_fails_with(user: &AdviceFollower<'_>, action: &str, words: &[&s
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_snapshots_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-snapshots")).only_hosts(&THREE_HOSTS).start()?;
     let user = AdviceFollower::new(&lab)?;
@@ -185,7 +183,6 @@ fn advice_about_snapshots_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_members_works() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("advice-members")).only_hosts(&four).start()?;
@@ -261,7 +258,6 @@ fn advice_about_members_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_a_refused_adoption_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-plain")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

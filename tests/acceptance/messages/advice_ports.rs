@@ -12,7 +12,6 @@ use crate::lab_prefix;
 use crate::messages::advice::{AdviceFollower, ETCD_VERSION, THREE_HOSTS, config_with_short_timeouts, text_between};
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_in_the_middle_of_a_change_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-ports")).only_hosts(&THREE_HOSTS).start()?;
     let user = AdviceFollower::new(&lab)?;
@@ -65,7 +64,6 @@ fn advice_in_the_middle_of_a_change_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_versions_too_far_apart_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-apart")).only_hosts(&THREE_HOSTS).start()?;
     let user = AdviceFollower::new(&lab)?;

@@ -17,7 +17,6 @@ use crate::security::user_cas::make_user_cas;
 use crate::takeover::plain::{PlainSetup, adoption_config, create_plain_cluster, import_blocks};
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_scheduled_snapshots_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-taking")).only_hosts(&THREE_HOSTS).start()?;
     let user = AdviceFollower::new(&lab)?;
@@ -68,7 +67,6 @@ fn advice_about_scheduled_snapshots_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_after_another_members_failure_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-halted")).only_hosts(&THREE_HOSTS).start()?;
     let user = AdviceFollower::new(&lab)?;
@@ -102,7 +100,6 @@ fn advice_after_another_members_failure_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_about_a_token_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-token")).only_hosts(&THREE_HOSTS).start()?;
     let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?.with_cluster("token", hcl_string("ours"));
@@ -136,7 +133,6 @@ fn advice_about_a_token_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_adopting_a_cluster_with_partial_tls_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-half")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -162,7 +158,6 @@ fn advice_for_adopting_a_cluster_with_partial_tls_works() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn advice_for_upgrading_an_old_release_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-old")).only_hosts(&THREE_HOSTS).start()?;
     let with = |version: &str| -> Result<Configuration> { Configuration::new(&lab, &THREE_HOSTS, version) };

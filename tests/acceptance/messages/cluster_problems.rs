@@ -22,7 +22,6 @@ fn assert_occurs_once(text: &str, what: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plan_reports_what_is_wrong_with_the_cluster() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("complaints")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -87,7 +86,6 @@ fn corrupt_b1_database(lab: &Lab) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_cause_of_a_members_exit_is_reported_with_a_remedy() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("endings")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;

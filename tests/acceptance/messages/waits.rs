@@ -19,7 +19,6 @@ fn timeouts_hcl(update: Duration) -> String {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_database_that_root_has_defragmented_gets_its_owner_back() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("waits-owner")).only_hosts(&["a1"]).start()?;
     let configuration = config_with_short_timeouts(&lab, &["a1"])?;
@@ -37,7 +36,6 @@ fn a_database_that_root_has_defragmented_gets_its_owner_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_member_waits_long_for_two_that_keep_exiting() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("waits-exiting")).only_hosts(&THREE_HOSTS).start()?;
     let configuration =
@@ -67,7 +65,6 @@ fn no_member_waits_long_for_two_that_keep_exiting() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn members_behind_a_failed_one_point_to_it() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("waits-behind")).only_hosts(&THREE_HOSTS).start()?;
     let user = AdviceFollower::new(&lab)?;
@@ -96,7 +93,6 @@ fn members_behind_a_failed_one_point_to_it() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn closed_peer_ports_are_named() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("waits-ports")).only_hosts(&THREE_HOSTS).start()?;
     let user = AdviceFollower::new(&lab)?;

@@ -80,7 +80,6 @@ fn status_field(lab: &Lab, name: &str) -> Result<u64> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn the_timer_rescues_a_stranded_member_and_ignores_a_dead_one() -> Result<()> {
     let lab = three_hosts("route").start()?;
     let terraform = bootstrap(&lab, &with_timer(&lab)?)?;
@@ -112,7 +111,6 @@ fn the_timer_rescues_a_stranded_member_and_ignores_a_dead_one() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn the_timer_rescues_a_site_of_five_members_under_openrc() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("route-five")).with_system("b1", System::OpenRc).start()?;
     lab.apply_quirk("b1", HostQuirk::Busybox)?;
@@ -123,7 +121,6 @@ fn the_timer_rescues_a_site_of_five_members_under_openrc() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn the_timer_rescues_a_member_behind_ssh_links() -> Result<()> {
     let lab = three_hosts("route-links").only_hosts(&["a1", "b1"]).with_host(relay_host()).start()?;
     let linked = with_timer(&lab)?.with_server("a1", "outbound_only", "true").with_server("a1", "peer_port", "2390");
@@ -132,7 +129,6 @@ fn the_timer_rescues_a_member_behind_ssh_links() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn the_provider_names_the_bridge_and_keeps_it_running() -> Result<()> {
     let lab = three_hosts("route-pairs").start()?;
     let of = |hosts: &[&str]| -> Result<Configuration> {
@@ -182,7 +178,6 @@ fn the_provider_names_the_bridge_and_keeps_it_running() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn an_apply_that_holds_the_lock_rescues_the_member_that_it_waits_for() -> Result<()> {
     let lab = three_hosts("route-locked").start()?;
     let terraform = bootstrap(&lab, &with_timer(&lab)?)?;
@@ -207,7 +202,6 @@ fn an_apply_that_holds_the_lock_rescues_the_member_that_it_waits_for() -> Result
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_rollback_begins_on_the_server_that_reaches_all() -> Result<()> {
     let lab = three_hosts("route-rollback").start()?;
     let plain = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?;
@@ -235,7 +229,6 @@ fn lossy(loss_percent: f64) -> Delay {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn the_leader_returns_over_a_poor_line_but_not_to_a_lossy_route() -> Result<()> {
     let lab = three_hosts("route-lossy").start()?;
     let _terraform = bootstrap(&lab, &with_timer(&lab)?)?;

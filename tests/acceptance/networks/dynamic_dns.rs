@@ -74,13 +74,11 @@ fn a_cluster_finds_a_server_again_whose_address_has_changed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn dns_lookups_survive_a_reboot_are_repaired_and_can_be_turned_off() -> Result<()> {
     check_dynamic_address_change(LabSpec::standard(&lab_prefix("dynamic-whole")), TestExtent::Full)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn names_are_looked_up_under_openrc() -> Result<()> {
     check_dynamic_address_change(
         LabSpec::standard(&lab_prefix("dynamic-rc")).with_system("a2", System::OpenRc),
@@ -89,7 +87,6 @@ fn names_are_looked_up_under_openrc() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_names_with_one_address_are_refused() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("one-address")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -111,7 +108,6 @@ fn two_names_with_one_address_are_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_responding_one_of_two_dns_addresses_is_used() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("two-records")).only_hosts(&hosts).start()?;
@@ -235,7 +231,6 @@ fn check_dynamic_address_change(lab: LabSpec, extent: TestExtent) -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_preflight_dials_the_address_that_members_use_for_a_name() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("two-records")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

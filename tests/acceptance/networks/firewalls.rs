@@ -82,7 +82,6 @@ pub(crate) fn allow_only(lab: &Lab, flows: &Flows) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Result<()> {
     const FOUR_HOSTS: [&str; 4] = ["a1", "a2", "b1", "c1"];
     let mut lab = LabSpec::standard(&lab_prefix("flows")).only_hosts(&FOUR_HOSTS).start()?;
@@ -125,7 +124,6 @@ fn a_cluster_forms_grows_and_moves_behind_firewalls_made_of_its_flows() -> Resul
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_preflight_names_the_command_that_opens_a_firewall() -> Result<()> {
     const TWO_HOSTS: [&str; 2] = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("opens")).only_hosts(&TWO_HOSTS).start()?;

@@ -41,7 +41,6 @@ fn reports_stalled_writes(observed: &Value) -> bool {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_leader_that_commits_no_write_is_reported_and_the_advice_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("stalled")).only_hosts(&HOSTS).start()?;
     let fixture = bootstrap_with_leader_a1(&lab, true)?;
@@ -88,7 +87,6 @@ fn a_leader_that_commits_no_write_is_reported_and_the_advice_works() -> Result<(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_without_a_leader_does_not_hide_stalled_writes() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("stall-cut")).only_hosts(&HOSTS).start()?;
     let fixture = bootstrap_with_leader_a1(&lab, true)?;
@@ -110,7 +108,6 @@ fn a_member_without_a_leader_does_not_hide_stalled_writes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_without_a_status_does_not_hide_stalled_writes() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("stall-mute")).only_hosts(&HOSTS).start()?;
     // Without TLS, the kernel completes a connection to a stopped process.

@@ -50,7 +50,6 @@ fn merging_networks_is_refused_until_they_are_peered() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn without_the_preflight_an_apply_that_ends_the_quorum_fails() -> Result<()> {
     let builder = LabSpec::standard(&lab_prefix("peering-off")).with_public_interfaces(&HOSTS_IN_THREE_SITES);
     let lab = builder.only_hosts(&HOSTS_IN_THREE_SITES).start()?;
@@ -104,7 +103,6 @@ fn wait_until_a2_dials(lab: &Lab, addresses: [String; 2]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_vpn_is_left_in_the_two_steps_that_the_refusal_names() -> Result<()> {
     let lab = lab_with_tunnel(LabSpec::standard(&lab_prefix("leave-vpn")))?;
     let tunnel = config_on_tunnel(&lab)?;
@@ -144,7 +142,6 @@ fn a_vpn_is_left_in_the_two_steps_that_the_refusal_names() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn edits_with_working_paths_take_one_apply_each() -> Result<()> {
     let lab = lab_with_tunnel(LabSpec::standard(&lab_prefix("edits")).dual_stack())?;
     let tunnel = config_on_tunnel(&lab)?;
@@ -185,7 +182,6 @@ fn edits_with_working_paths_take_one_apply_each() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_link_that_does_not_come_up_replaces_no_path() -> Result<()> {
     let builder = LabSpec::standard(&lab_prefix("edit-link")).with_public_interfaces(&["a1", "b1", "b2"]);
     let hosts = ["a1", "b1", "b2"];

@@ -101,7 +101,6 @@ fn the_leader_stays_near_the_majority() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn the_leader_is_not_moved_while_a_voter_is_in_trouble() -> Result<()> {
     let lab = with_c_far_away(LabSpec::standard(&lab_prefix("lead-cut")).only_hosts(&HOSTS))?;
     let near = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?.with_cluster("leader_networks", NEAR_NETWORKS_HCL);
@@ -126,7 +125,6 @@ fn the_leader_is_not_moved_while_a_voter_is_in_trouble() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow versions"]
 fn the_leader_returns_under_openrc_without_tls() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lead-rc")).only_hosts(&HOSTS).with_system("c1", System::OpenRc).start()?;
     lab.apply_quirk("c1", HostQuirk::Busybox)?;
@@ -152,7 +150,6 @@ fn the_leader_returns_under_openrc_without_tls() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plan_without_a_refresh_names_the_programs_that_the_timer_lacks() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lead-norefresh")).only_hosts(&["a1"]).start()?;
     let terraform = ClusterFixture::bootstrap(&lab, &["a1"])?.terraform;
@@ -163,7 +160,6 @@ fn a_plan_without_a_refresh_names_the_programs_that_the_timer_lacks() -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_first_plan_names_the_programs_that_the_timer_lacks() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lead-tools")).only_hosts(&["a1"]).start()?;
     let near = Configuration::new(&lab, &["a1"], README_ETCD_VERSION)?
@@ -181,7 +177,6 @@ fn the_first_plan_names_the_programs_that_the_timer_lacks() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow versions"]
 fn the_leader_of_five_returns_from_an_outbound_server_with_access_control() -> Result<()> {
     let hosts = ["a1", "a2", "b1", "b2", "c1"];
     let lab = with_c_far_away(LabSpec::standard(&lab_prefix("lead-five")))?;

@@ -75,14 +75,12 @@ fn an_outbound_only_member_works_like_any_other() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_outbound_only_member_is_cut_off_changed_and_replaced() -> Result<()> {
     check_outbound_only_member("outbound-whole", TestExtent::Full)
 }
 
 /// The new sshd refuses the call of the old listener, as that of OpenSSH 9.8 and later does.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_link_returns_after_an_update_of_openssh_on_its_relay() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("outbound-update"))
@@ -108,7 +106,6 @@ fn a_link_returns_after_an_update_of_openssh_on_its_relay() -> Result<()> {
 
 /// The leader restarts last. Until then, the other members have its new address and its previous port.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_becomes_outbound_only_while_all_restart() -> Result<()> {
     let hosts = ["a1", "b1", "b2"];
     let lab = LabSpec::standard(&lab_prefix("outbound-roll")).only_hosts(&hosts).start()?;
@@ -224,7 +221,6 @@ fn a_second_outbound_member_reaches_the_first_at_a_relay_and_leaves() -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_outbound_members_switch_to_another_relay_if_theirs_dies() -> Result<()> {
     check_two_outbound_members("homes-whole", TestExtent::Full)
 }

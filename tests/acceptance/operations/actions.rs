@@ -83,7 +83,6 @@ fn actions_keep_a_cluster_healthy_while_it_is_written_to() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn actions_spare_the_quorum_while_a_member_is_down() -> Result<()> {
     check_maintenance_actions("actions-whole", TestExtent::Full)
 }

@@ -64,13 +64,11 @@ fn run_with_cli(program: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn checks_follow_the_apply_with_terraform() -> Result<()> {
     TERRAFORM_VERSIONS.into_iter().try_for_each(run_with_cli)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow opentofu"]
 fn checks_follow_the_apply_with_opentofu() -> Result<()> {
     run_with_cli(OPENTOFU_VERSION)
 }

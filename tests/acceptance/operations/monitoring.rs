@@ -135,7 +135,6 @@ fn bootstrap_with_prometheus<'a>(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_central_prometheus_takes_metrics_only_with_its_password() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("receiver")).only_hosts(&["a1"]).start()?;
     let _running = bootstrap_with_prometheus(&lab, Configuration::new(&lab, &["a1"], TESTED_ETCD_VERSION)?)?;
@@ -146,7 +145,6 @@ fn the_central_prometheus_takes_metrics_only_with_its_password() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("alerts")).only_hosts(&THREE_HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
@@ -209,7 +207,6 @@ fn each_alert_fires_for_its_fault_and_is_silent_otherwise() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn alerts_come_before_certificates_expire_and_before_the_quota() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("early")).only_hosts(&["a1"]).start()?;
     let key = rcgen::KeyPair::generate()?;

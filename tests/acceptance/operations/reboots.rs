@@ -22,7 +22,6 @@ fn restart_action_hcl(name: &str, more: &str) -> String {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn machines_reboot_one_at_a_time() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reboots")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -58,7 +57,6 @@ fn machines_reboot_one_at_a_time() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_progress_shows_why_a_rebooted_member_does_not_start() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("reboot-no-disk")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -113,7 +113,6 @@ fn the_status_matches_outside_observations() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn faults_after_the_bootstrap_are_reported() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("status-broken")).only_hosts(&HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(10.0))?;
@@ -185,7 +184,6 @@ fn faults_after_the_bootstrap_are_reported() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("status-poor")).only_hosts(&HOSTS).start()?;
     let data = "/var/lib/etcd-members";
@@ -273,7 +271,6 @@ fn slow_disks_clock_skew_and_poor_links_are_reported() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rejected_connection_is_reported_with_its_address_and_reason() -> Result<()> {
     // etcd 3.4 compares the address of a peer with its certificate, and has no certificate without addresses.
     let lab = LabSpec::standard(&lab_prefix("status-egress")).only_hosts(&HOSTS).start()?;
@@ -293,7 +290,6 @@ fn a_rejected_connection_is_reported_with_its_address_and_reason() -> Result<()>
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_status_follows_a_route_that_changes_and_is_steady_otherwise() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("status-route")).only_hosts(&hosts).start()?;

@@ -110,7 +110,6 @@ fn the_readmes_cluster_is_reached_and_runs_five_years_later() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_key_is_overwritten_far_past_the_quota() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("overwrite")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -133,7 +132,6 @@ fn one_key_is_overwritten_far_past_the_quota() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn certificate_lifetime_and_extra_names_restart_no_member() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lifetime")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -161,7 +159,6 @@ fn certificate_lifetime_and_extra_names_restart_no_member() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_module_makes_a_cluster_after_a_warning_about_a_closed_port() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("one-block")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -110,25 +110,21 @@ fn assert_permission_denied(output: &(bool, String)) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow versions"]
 fn everything_goes_on_with_access_control_on_3_5() -> Result<()> {
     check_operations_with_access_control("access-35", "3.5.30")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow versions"]
 fn everything_goes_on_with_access_control_on_3_6() -> Result<()> {
     check_operations_with_access_control("access-36", "3.6.16")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow versions"]
 fn everything_goes_on_with_access_control_on_3_4() -> Result<()> {
     check_operations_with_access_control("access-34", "3.4.23")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn everything_goes_on_with_access_control_on_3_7() -> Result<()> {
     check_operations_with_access_control("access-37", "3.7.5")
 }
@@ -295,7 +291,6 @@ fn roles_and_access_control_are_replaced() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn roles_and_access_control_are_tainted_deposed_and_moved() -> Result<()> {
     check_access_control_replacement("access-whole", TestExtent::Full)
 }
@@ -412,7 +407,6 @@ fn check_access_control_replacement(name: &str, extent: TestExtent) -> Result<()
 /// A plan and an apply work after root's certificates on the servers have expired, although no other certificate there
 /// has full access. The apply leaves new, short-lived ones.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_apply_renews_roots_expired_certificates() -> Result<()> {
     let version = TESTED_ETCD_VERSION;
     let lab = LabSpec::standard(&lab_prefix("access-ended")).only_hosts(&THREE_HOSTS).start()?;

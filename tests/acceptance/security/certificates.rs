@@ -42,7 +42,6 @@ fn trusted_peer_ca_counts(lab: &Lab, hosts: &[&str]) -> Result<Vec<usize>> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_cas_are_rotated_in_three_steps() -> Result<()> {
     check_ca_rotation("rotate", 0.0)
 }

@@ -31,7 +31,6 @@ fn has_received(lab: &Lab, client: &str, text: &str) -> Result<bool> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn ten_deleted_clients_lose_their_connections_and_another_keeps_its_watch_and_lease() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("revoke-ten")).only_hosts(&["a1", "a2", "b1"]).start()?;
@@ -86,7 +85,6 @@ fn ten_deleted_clients_lose_their_connections_and_another_keeps_its_watch_and_le
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_grace_period_ends_when_the_number_leaves_unrevoked() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("revoke-grace")).only_hosts(&["a1", "a2"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -121,7 +119,6 @@ fn a_grace_period_ends_when_the_number_leaves_unrevoked() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_client_whose_name_stays_keeps_its_certificate() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("revoke-names")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -154,7 +151,6 @@ fn a_client_whose_name_stays_keeps_its_certificate() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_onto_new_servers_refuses_the_lost_members_and_warns() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("revoke-lost")).only_hosts(&["a1", "b1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -177,7 +173,6 @@ fn a_rollback_onto_new_servers_refuses_the_lost_members_and_warns() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_that_fails_at_first_still_refuses_the_lost_member_and_the_deleted_client() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("revoke-retry")).only_hosts(&["a1", "b1", "b2"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -221,7 +216,6 @@ fn a_rollback_that_fails_at_first_still_refuses_the_lost_member_and_the_deleted_
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_of_the_provider_carries_the_deletes_into_a_rollback() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("revoke-carried")).only_hosts(&["a1", "b1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -248,7 +242,6 @@ fn a_snapshot_of_the_provider_carries_the_deletes_into_a_rollback() -> Result<()
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_whose_machine_is_back_from_an_image_is_replaced() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("revoke-back")).only_hosts(&hosts).start()?;
@@ -266,7 +259,6 @@ fn a_member_whose_machine_is_back_from_an_image_is_replaced() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_revoked_certificate_from_an_image_is_used_for_no_login() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("revoke-image")).only_hosts(&hosts).start()?;

@@ -57,7 +57,6 @@ fn another_program_uses_the_cluster_in_the_same_apply() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow opentofu"]
 fn another_program_uses_the_cluster_in_the_same_apply_with_opentofu() -> Result<()> {
     check_program_uses_tunnel("ephemeral-tofu", OPENTOFU_VERSION)
 }
@@ -134,7 +133,6 @@ fn check_program_uses_tunnel(test: &str, terraform: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_tunnel_fails_over_to_another_member() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("tunnel")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -247,7 +245,6 @@ resource "etcd_client_certificate" "backup" {
 "#;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_certificate_in_the_state_is_reissued_in_time() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("client-certificate")).only_hosts(&["a1"]).start()?;
     for version in ["1.11", "1.15"] {

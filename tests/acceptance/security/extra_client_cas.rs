@@ -24,7 +24,6 @@ fn issue(lab: &Lab, name: &str, issuer: Option<&str>, is_ca: bool) -> Result<Hel
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn clients_of_a_listed_ca_are_users_until_they_are_revoked_or_the_ca_goes() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("extra-cas")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

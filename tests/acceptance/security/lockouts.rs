@@ -11,7 +11,6 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rotation_waits_for_a_value_that_the_cluster_never_had() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("rotation-waits")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -53,7 +52,6 @@ fn a_rotation_waits_for_a_value_that_the_cluster_never_had() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn members_that_dropped_a_ca_with_text_after_its_end_are_repaired() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("ca-unended")).only_hosts(&hosts).start()?;

@@ -85,7 +85,6 @@ const AUTH_HCL: &str =
 const APP: &str = "etcd_role.app.name";
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn twenty_deleted_users_and_a_permission_end_only_their_own_watches() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("lost-users")).only_hosts(&["a1", "a2", "b1"]).start()?;
@@ -147,7 +146,6 @@ fn twenty_deleted_users_and_a_permission_end_only_their_own_watches() -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_lost_role_and_a_new_password_end_a_watch_and_a_renamed_role_ends_none() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lost-roles")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -181,7 +179,6 @@ fn a_lost_role_and_a_new_password_end_a_watch_and_a_renamed_role_ends_none() -> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_whose_server_closes_no_connection_restarts_in_the_next_apply() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lost-no-ss")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

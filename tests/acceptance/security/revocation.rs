@@ -55,7 +55,6 @@ pub(super) fn issued_serials(terraform: &Terraform<'_>, address: &str) -> Result
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_was_removed_stays_refused_through_an_absence_a_rollback_and_a_replacement() -> Result<()> {
     let (five, four) = (["a1", "a2", "b1", "b2", "c1"], ["a1", "a2", "b1", "b2"]);
     let lab = LabSpec::standard(&lab_prefix("revoke-five")).start()?;
@@ -108,7 +107,6 @@ fn what_was_removed_stays_refused_through_an_absence_a_rollback_and_a_replacemen
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn only_a_delete_revokes_and_unrevoked_takes_it_back() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("revoke-client")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -180,7 +178,6 @@ fn only_a_delete_revokes_and_unrevoked_takes_it_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_without_a_list_gains_it_at_a_restart_or_after_a_revocation() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("revoke-stored")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -214,7 +211,6 @@ fn a_member_without_a_list_gains_it_at_a_restart_or_after_a_revocation() -> Resu
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_move_revokes_the_old_machines_certificates_and_none_that_a_server_shows() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("revoke-move")).only_hosts(&hosts).start()?;
@@ -248,7 +244,6 @@ fn a_move_revokes_the_old_machines_certificates_and_none_that_a_server_shows() -
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restore_onto_an_own_client_ca_warns_that_old_certificates_work() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("revoke-restored")).only_hosts(&["a1", "b1"]).start()?;
     let lost = Terraform::new(&lab, "1.15")?;

@@ -41,7 +41,6 @@ resource "terraform_data" "each" {
 "#;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn neither_an_import_nor_the_data_source_prints_a_value() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("plan-secrets")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -31,7 +31,6 @@ pub(super) fn accepts_certificates_in(lab: &Lab, host: &str, dir: &str) -> Resul
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_a_stolen_server_held_is_accepted_no_more() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("stolen")).only_hosts(&FOUR_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -124,7 +123,6 @@ fn revoked_list(text: &str) -> Result<&str> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_guide_keeps_a_stolen_certificate_out_during_the_rotation() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("stolen-guide")).only_hosts(&FOUR_HOSTS).start()?;
     let terraform = module_work_dir(&lab)?;

@@ -12,7 +12,6 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_destroy_of_a_member_takes_nothing_along_and_one_of_a_user_deletes_it() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("target-destroy")).only_hosts(&["a1", "a2"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -38,7 +37,6 @@ fn a_destroy_of_a_member_takes_nothing_along_and_one_of_a_user_deletes_it() -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_delete_names_the_server_that_was_added_with_target() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("target-added")).only_hosts(&["a1", "a2"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

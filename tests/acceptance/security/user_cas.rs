@@ -64,7 +64,6 @@ fn a_cluster_uses_the_users_cas() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow opentofu"]
 fn a_cluster_uses_the_users_cas_with_opentofu() -> Result<()> {
     check_user_cas("authorities-tofu", OPENTOFU_VERSION)
 }

@@ -46,7 +46,6 @@ fn three_member_config(lab: &Lab) -> Result<Configuration> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_initial_member_whose_clock_is_far_off_is_named() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("clock-found")).only_hosts(&THREE_HOSTS).start()?;
     shift_clock(&lab, "c1", -90)?;
@@ -64,7 +63,6 @@ fn an_initial_member_whose_clock_is_far_off_is_named() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_clock_that_is_far_off_is_named_in_joins_plans_and_updates() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("clock-later")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;

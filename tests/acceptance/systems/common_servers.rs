@@ -82,7 +82,6 @@ fn write_release(site: &Path) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow distributions"]
 fn the_first_cluster_runs_on_servers_like_ubuntu() -> Result<()> {
     let lab =
         LabSpec::standard(&lab_prefix("ubuntu")).only_hosts(&HOSTS).with_system_on_all(System::LikeUbuntu).start()?;
@@ -134,7 +133,6 @@ fn the_first_cluster_runs_on_servers_like_ubuntu() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow distributions"]
 fn the_advice_opens_firewalld_and_the_rules_of_oracle() -> Result<()> {
     let lab =
         LabSpec::standard(&lab_prefix("oracle")).only_hosts(&HOSTS).with_system_on_all(System::Firewalls).start()?;
@@ -166,7 +164,6 @@ fn the_advice_opens_firewalld_and_the_rules_of_oracle() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow distributions"]
 fn a_cluster_runs_on_debian_11() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab =

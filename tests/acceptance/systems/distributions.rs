@@ -15,7 +15,6 @@ use crate::lab_prefix;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "in a slice: tests/slow distributions"]
 fn a_cluster_runs_on_mixed_linux_releases() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("releases"))
         .only_hosts(&["a1", "a2", "b1", "c1"])
@@ -65,7 +64,6 @@ fn a_cluster_runs_on_mixed_linux_releases() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow distributions"]
 fn a_cluster_forms_on_each_kind_of_server() -> Result<()> {
     let systems = [
         System::Debian12,
@@ -84,7 +82,6 @@ fn a_cluster_forms_on_each_kind_of_server() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow distributions"]
 fn a_cluster_forms_on_small_servers() -> Result<()> {
     check_bootstrap_on_system("kinds-small", (System::Debian12, Some(HostQuirk::MinimalImage)))
 }
@@ -107,7 +104,6 @@ fn check_bootstrap_on_system(name: &str, (system, change): (System, Option<HostQ
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow distributions"]
 fn cloud_init_writes_the_names_from_its_template() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("cloud-init"))
         .only_hosts(&["a1"])
@@ -134,7 +130,6 @@ fn cloud_init_writes_the_names_from_its_template() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow distributions"]
 fn a_wrong_key_earns_no_penalty_of_openssh() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("penalties"));
     let lab = lab.only_hosts(&["a1"]).with_system_on_all(System::Debian13).start()?;
@@ -159,7 +154,6 @@ fn a_wrong_key_earns_no_penalty_of_openssh() -> Result<()> {
 /// Under qemu, a process shows qemu as its program. So the provider installs the member, and the test then exchanges
 /// the program.
 #[test]
-#[ignore = "in a slice: tests/slow distributions"]
 fn etcd_for_arm64_runs_with_the_providers_files() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("arm64")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

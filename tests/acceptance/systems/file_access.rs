@@ -18,7 +18,6 @@ fn add_acl(lab: &Lab, path: &str, entries: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_backup_user_keeps_its_read_access() -> Result<()> {
     let lab = lab_of("key-shared", &HOSTS)?;
     let terraform = ClusterFixture::bootstrap(&lab, &HOSTS)?.terraform;
@@ -55,7 +54,6 @@ fn a_backup_user_keeps_its_read_access() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_exporters_directory_fails_only_an_apply_that_writes_there() -> Result<()> {
     let lab = lab_of("exporter", &HOSTS)?;
     let configuration = Configuration::new(&lab, &HOSTS, ETCD_VERSION)?.with_member("metrics", "{ port = 2381 }");
@@ -77,7 +75,6 @@ fn an_exporters_directory_fails_only_an_apply_that_writes_there() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_takes_etc_etcd_back_without_locking_etcd_out() -> Result<()> {
     let lab = lab_of("take-back", &HOSTS)?;
     let terraform = ClusterFixture::bootstrap(&lab, &HOSTS)?.terraform;
@@ -95,7 +92,6 @@ fn the_advice_takes_etc_etcd_back_without_locking_etcd_out() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn etcd_may_read_through_an_acl_or_a_supplementary_group() -> Result<()> {
     let lab = lab_of("trial-read", &HOSTS)?;
     let terraform = ClusterFixture::bootstrap(&lab, &HOSTS)?.terraform;
@@ -116,7 +112,6 @@ fn etcd_may_read_through_an_acl_or_a_supplementary_group() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_quick_way_replaces_an_exposed_key() -> Result<()> {
     let lab = lab_of("quick-way", &HOSTS)?;
     let terraform = ClusterFixture::bootstrap(&lab, &HOSTS)?.terraform;

@@ -56,7 +56,6 @@ fn a_container_a_read_only_usr_and_selinux_are_supported() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn binaries_avoid_noexec_and_outlast_a_new_usr() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("new-usr")).only_hosts(&hosts).start()?;
@@ -83,7 +82,6 @@ fn binaries_avoid_noexec_and_outlast_a_new_usr() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_system_wide_ssh_configuration_is_used_too() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("ssh-config")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -100,7 +98,6 @@ fn the_system_wide_ssh_configuration_is_used_too() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn each_server_problem_is_reported_before_a_member_is_installed() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("obstacles")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -173,7 +170,6 @@ fn each_server_problem_is_reported_before_a_member_is_installed() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_example_of_two_clusters_on_the_same_servers_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("two-clusters")).only_hosts(&["a1", "a2", "b1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

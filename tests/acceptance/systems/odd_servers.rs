@@ -24,7 +24,6 @@ fn run_advised_command(lab: &Lab, output: &CommandResult, with: &str) -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_a_rule_of_tmpfiles_outlasts_a_reboot() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("tmpfiles")).only_hosts(&["a1"]).start()?;
     let rule = "echo 'd /var/lib/etcd-members 0700 guest guest - -' >/usr/lib/tmpfiles.d/etcd-wrapper.conf";
@@ -44,7 +43,6 @@ fn the_advice_on_a_rule_of_tmpfiles_outlasts_a_reboot() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_missing_tar_is_a_warning_and_may_come_with_the_apply() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("no-tar")).only_hosts(&["a1"]).start()?;
     let archive = FileServer::start(&lab, "a1", TESTED_ETCD_VERSION)?;
@@ -64,7 +62,6 @@ fn a_missing_tar_is_a_warning_and_may_come_with_the_apply() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_dangling_hosts_file_is_named_and_blocks_no_destroy() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("dangling")).only_hosts(&["a1"]).start()?;
     let dangle = || run_on(&lab, "a1", "ln -sf /run/gone/hosts /etc/hosts");
@@ -78,7 +75,6 @@ fn a_dangling_hosts_file_is_named_and_blocks_no_destroy() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_clean_up_command_finds_a_members_own_data_dir() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("own-dir")).only_hosts(&hosts).start()?;

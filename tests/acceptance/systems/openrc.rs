@@ -70,7 +70,6 @@ fn members_run_under_openrc() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn links_status_and_recovery_work_under_openrc() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("openrc-more"))
         .only_hosts(&["a1", "a2", "b1"])

@@ -21,7 +21,6 @@ pub(super) fn run_advice(lab: &Lab, host: &str, text: &str, program: &str) -> Re
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_modes_of_an_audit_are_repaired_without_a_quorum_or_a_restart() -> Result<()> {
     let lab = lab_of("audit", &HOSTS)?;
     let terraform = ClusterFixture::bootstrap(&lab, &HOSTS)?.terraform;
@@ -50,7 +49,6 @@ fn the_modes_of_an_audit_are_repaired_without_a_quorum_or_a_restart() -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_owner_changes_while_etcd_runs_with_its_old_group() -> Result<()> {
     let lab = lab_of("groupmod", &["a1"])?;
     let terraform = ClusterFixture::bootstrap(&lab, &["a1"])?.terraform;
@@ -68,7 +66,6 @@ fn no_owner_changes_while_etcd_runs_with_its_old_group() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_moves_the_data_out_of_the_reach_of_kubeadm() -> Result<()> {
     let lab = lab_of("kubeadm", &HOSTS)?;
     run_on(&lab, "b1", "mkdir /var/lib/etcd; mount -t tmpfs -o mode=755 disk /var/lib/etcd")?;
@@ -89,7 +86,6 @@ fn the_advice_moves_the_data_out_of_the_reach_of_kubeadm() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_replaced_member_stays_on_the_disk_that_its_link_leads_to() -> Result<()> {
     let lab = lab_of("data-link", &HOSTS)?;
     run_on(&lab, "b1", "mkdir -p /srv/disk/etcd /var/lib/etcd; ln -s /srv/disk/etcd /var/lib/etcd/main")?;
@@ -107,7 +103,6 @@ fn a_replaced_member_stays_on_the_disk_that_its_link_leads_to() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_closed_port_of_an_ssh_link_is_named() -> Result<()> {
     let lab = lab_of("link-port", &HOSTS)?;
     let linked = Configuration::new(&lab, &HOSTS, VERSION_WITH_ANY_SOURCE)?

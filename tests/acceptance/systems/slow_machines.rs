@@ -40,7 +40,6 @@ fn lab_with_openrc_host(name: &str) -> Result<Lab> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_slow_installation_may_use_its_members_whole_timeout() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("slow-install")).only_hosts(&THREE_HOSTS).start()?;
     delay_program_once(&lab, "c1", "useradd", "etcd-main", SLOW_STEP_SECONDS)?;
@@ -52,7 +51,6 @@ fn a_slow_installation_may_use_its_members_whole_timeout() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_step_that_hangs_fails_its_own_member_alone() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("slow-hangs")).only_hosts(&THREE_HOSTS).start()?;
     delay_program_once(&lab, "c1", "useradd", "etcd-main", 3600)?;
@@ -72,7 +70,6 @@ fn a_step_that_hangs_fails_its_own_member_alone() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_listeners_outlive_a_slow_preflight() -> Result<()> {
     let lab = lab_with_openrc_host("slow-preflight")?;
     delay_program_once(&lab, "c1", "systemd-run", "preflight-etcd", SLOW_STEP_SECONDS)?;
@@ -89,7 +86,6 @@ fn the_listeners_outlive_a_slow_preflight() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_killed_apply_leaves_no_listener() -> Result<()> {
     let lab = lab_with_openrc_host("slow-killed")?;
     delay_program_once(&lab, "c1", "systemd-run", "preflight-etcd", 3600)?;

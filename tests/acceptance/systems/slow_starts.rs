@@ -26,7 +26,6 @@ fn delay_next_start(lab: &Lab, host: &str, seconds: u32) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_roll_outlasts_the_default_limit_but_not_a_configured_one() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("slow-roll")).only_hosts(&hosts).start()?;
@@ -57,7 +56,6 @@ fn a_roll_outlasts_the_default_limit_but_not_a_configured_one() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_recovery_waits_for_a_slow_survivor() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("slow-survivor")).only_hosts(&hosts).start()?;
@@ -74,7 +72,6 @@ fn a_recovery_waits_for_a_slow_survivor() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_start_that_hangs_beside_a_growing_leader_ends_at_the_default_limit() -> Result<()> {
     let hosts = ["a1", "a2", "b1"];
     let lab = LabSpec::standard(&lab_prefix("hung-start")).only_hosts(&hosts).start()?;
@@ -99,7 +96,6 @@ fn a_start_that_hangs_beside_a_growing_leader_ends_at_the_default_limit() -> Res
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_waits_for_the_slow_peer_that_its_quorum_needs() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("slow-peer")).only_hosts(&hosts).start()?;

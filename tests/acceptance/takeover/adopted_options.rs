@@ -34,7 +34,6 @@ fn logged_etcd_options(lab: &Lab, unit: &str) -> Result<Map<String, Value>> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_adopted_member_keeps_the_defaults_of_its_flags() -> Result<()> {
     for version in ["3.4.23", "3.5.30", "3.6.16", "3.7.5"] {
         let lab = LabSpec::standard(&lab_prefix("flags")).only_hosts(&["a1"]).start()?;

@@ -120,7 +120,6 @@ fn a_cluster_whose_state_is_gone_is_taken_over() -> Result<()> {
 
 /// The keys were only in the lost state. The provider must not silently make new CAs.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_imported_without_its_ca_keys_keeps_its_cas() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("adopt-keys")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;

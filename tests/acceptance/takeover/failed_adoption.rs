@@ -99,7 +99,6 @@ fn an_only_member_goes_back_from_each_data_directory() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn one_of_three_goes_back_and_is_no_survivor() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("back-three")).only_hosts(&HOSTS).start()?;
     let old = ClusterToAdopt::new(&lab, &HOSTS, PlainSetup::HandWrittenTls)?;
@@ -132,7 +131,6 @@ fn one_of_three_goes_back_and_is_no_survivor() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn undoing_an_adoption_outlasts_kills_and_power_cuts() -> Result<()> {
     let lab =
         LabSpec::standard(&lab_prefix("back-cut")).only_hosts(&["c1"]).with_disk("c1", FileSystem::Ext4).start()?;
@@ -152,7 +150,6 @@ fn undoing_an_adoption_outlasts_kills_and_power_cuts() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_goes_back_if_a_drop_in_keeps_its_service_from_starting() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("back-drop-in")).only_hosts(&["c1"]).start()?;
     let old = ClusterToAdopt::new(&lab, &["c1"], PlainSetup::Debian)?;
@@ -168,7 +165,6 @@ fn a_member_goes_back_if_a_drop_in_keeps_its_service_from_starting() -> Result<(
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_keeps_its_new_service_if_the_old_one_is_gone() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("back-gone")).only_hosts(&["c1"]).start()?;
     let old = ClusterToAdopt::new(&lab, &["c1"], PlainSetup::HandWrittenTls)?;
@@ -183,7 +179,6 @@ fn a_member_keeps_its_new_service_if_the_old_one_is_gone() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_machine_from_the_old_image_does_not_block_a_recovery() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-image")).only_hosts(&HOSTS).start()?;
     let old = ClusterToAdopt::new(&lab, &HOSTS, PlainSetup::HandWrittenTls)?;

@@ -11,7 +11,6 @@ use crate::lab_prefix;
 use crate::security::user_cas::make_user_cas;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn members_with_a_separate_http_listener_are_adopted() -> Result<()> {
     let (setup, url) = (PlainSetup::HandWrittenTls, "https://127.0.0.1:2382");
     let lab = LabSpec::standard(&lab_prefix("adopt-http")).only_hosts(&HOSTS).start()?;

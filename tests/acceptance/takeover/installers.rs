@@ -78,13 +78,11 @@ fn a_cluster_of_kubespray_is_adopted() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_of_autobase_is_adopted() -> Result<()> {
     check_single_member_adoption(&AUTOBASE, &["adoption-folder-unfit adoption-options-lost"], 0).map(drop)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_of_pigsty_is_adopted() -> Result<()> {
     let lab = lab_with_member_and_client("pigsty")?;
     let mut user = AdoptingUser::with_installed_cluster(&lab, &PIGSTY, &ONE_HOST)?;
@@ -97,19 +95,16 @@ fn a_cluster_of_pigsty_is_adopted() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_of_kubeasz_is_adopted() -> Result<()> {
     check_single_member_adoption(&KUBEASZ, &["adoption-plain-client-url", "adoption-options-lost"], 1).map(drop)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_of_etcdadm_is_adopted() -> Result<()> {
     check_single_member_adoption(&ETCDADM, &[], 0).map(drop)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn clusters_of_the_hard_way_are_adopted() -> Result<()> {
     check_single_member_adoption(&HARD_WAY_WITH_TLS, &[], 0)?;
     check_single_member_adoption(&HARD_WAY, &["adoption-opens-peer-port", "adoption-opens-ports"], 0)?
@@ -118,7 +113,6 @@ fn clusters_of_the_hard_way_are_adopted() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn debians_package_is_adopted_under_patroni_and_purged() -> Result<()> {
     let hosts = ["a1", "a3", "a4"];
     let host = |name: &str, last: u8| HostSpec::new(name, "A", [10, 0, 0, last]).one_to_one([203, 0, 113, last]);
@@ -173,7 +167,6 @@ fn debians_package_is_adopted_under_patroni_and_purged() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_plan_finds_problems_that_the_import_could_not() -> Result<()> {
     let lab = lab_with_member_and_client("before-hand-over")?;
     run_on(&lab, "a1", "mkdir -p /data /srv/disk && mount --bind /srv/disk /data")?;
@@ -214,7 +207,6 @@ fn the_plan_finds_problems_that_the_import_could_not() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_unit_with_a_dynamic_user_and_relative_paths_is_adopted() -> Result<()> {
     let lab = lab_with_member_and_client("by-hand")?;
     let mut user = AdoptingUser::with_installed_cluster(&lab, &ETCDADM, &ONE_HOST)?;

@@ -84,7 +84,6 @@ const HAND_OVER_SCRIPT: &str = "set -eu
     systemctl enable --now --no-block etcd-hosts@main.path etcd-main";
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_adopted_cluster_works_with_this_provider() -> Result<()> {
     let kept = Fixture::unpack("adopted");
     let lab = LabSpec::standard(&lab_prefix("kept-adopted")).only_hosts(&HOSTS).start()?;
@@ -137,7 +136,6 @@ fn a_kept_adopted_cluster_works_with_this_provider() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_that_was_adopted_is_recovered_and_grows() -> Result<()> {
     let kept = Fixture::unpack("adopted");
     let lab = LabSpec::standard(&lab_prefix("kept-recovered")).only_hosts(&HOSTS).start()?;

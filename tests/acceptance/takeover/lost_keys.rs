@@ -41,7 +41,6 @@ fn assert_client_connects(lab: &Lab) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_member_is_replaced_until_a_rotation_has_made_keys() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lost-keys")).only_hosts(&THREE_HOSTS).start()?;
     let configuration = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
@@ -87,7 +86,6 @@ fn no_member_is_replaced_until_a_rotation_has_made_keys() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_that_was_reinstalled_comes_back_after_the_rotation() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lost-both")).only_hosts(&THREE_HOSTS).start()?;
     // Without this lifetime the certificates are due for a renewal, which must not stop the first step.
@@ -112,7 +110,6 @@ fn a_server_that_was_reinstalled_comes_back_after_the_rotation() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_server_that_lost_a_certificate_comes_back_after_the_rotation() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lost-leaf")).only_hosts(&THREE_HOSTS).start()?;
     let user = import_without_ca_keys(&lab, &config_with_short_timeouts(&lab, &THREE_HOSTS)?)?;

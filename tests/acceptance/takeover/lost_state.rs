@@ -54,7 +54,6 @@ fn plan(terraform: &Terraform) -> Result<CommandResult> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_readmes_cluster_gets_its_state_back() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lost-state")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = bootstrap_and_lose_state(&lab)?;
@@ -73,7 +72,6 @@ fn the_readmes_cluster_gets_its_state_back() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_state_comes_back_with_a_dead_server() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lost-dead")).only_hosts(&["a1", "a2", "b1", "c1"]).start()?;
     let terraform = bootstrap_and_lose_state(&lab)?;
@@ -105,7 +103,6 @@ fn the_state_comes_back_with_a_dead_server() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_state_of_a_cluster_that_was_rolled_back_comes_back_without_most_founders() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lost-rollback")).only_hosts(&THREE_HOSTS).start()?;
     let mut terraform = module_work_dir(&lab)?;

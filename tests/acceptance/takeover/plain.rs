@@ -244,13 +244,11 @@ pub(crate) fn adoption_config(lab: &Lab, hosts: &[&str], version: &str, kind: Pl
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_is_taken_over_by_identity() -> Result<()> {
     check_adoption("plain-36", "3.6.16", PlainSetup::Debian, false, TestExtent::Full)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_of_3_5_is_taken_over_by_id() -> Result<()> {
     check_adoption("plain-35", "3.5.30", PlainSetup::Debian, true, TestExtent::Full)
 }
@@ -261,13 +259,11 @@ fn a_plain_cluster_with_tls_is_taken_over() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_with_tls_grows_after_it_was_taken_over() -> Result<()> {
     check_adoption("plain-tls-whole", TESTED_ETCD_VERSION, PlainSetup::HandWrittenTls, false, TestExtent::Full)
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plain_cluster_of_3_4_with_one_ca_is_taken_over() -> Result<()> {
     check_adoption("plain-tls-34", "3.4.23", PlainSetup::HandWrittenSingleCa, true, TestExtent::Full)
 }

@@ -37,7 +37,6 @@ fn assert_import_refused(terraform: &Terraform, text: &str, words: &[&str]) -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn what_cannot_be_adopted_is_refused_and_left_alone() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("plain-no")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -170,7 +169,6 @@ fn what_cannot_be_adopted_is_refused_and_left_alone() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_an_imported_member_that_lost_its_data_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("plain-lost")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -229,7 +227,6 @@ pub(crate) fn import_ids(lab: &Lab) -> Result<Vec<(String, String)>> {
 /// The provider is killed at places that are hard to come back from; a member is left down in the middle of its
 /// hand-over. The next apply continues from there, and nothing is lost.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_adoption_continues_wherever_it_was_interrupted() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("plain-cut")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

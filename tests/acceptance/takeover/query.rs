@@ -11,7 +11,6 @@ use crate::lab_prefix;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn terraform_query_finds_clusters_on_their_servers() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("query")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

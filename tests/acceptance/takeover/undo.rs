@@ -11,7 +11,6 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_adoption_that_was_killed_and_finished_is_undone() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("undo")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -225,49 +225,41 @@ fn a_kept_cluster_of_an_earlier_release_is_upgraded() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_with_the_cluster_in_each_state_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("schema-0")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_with_sentences_as_drift_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("0.1.0")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_with_machine_identities_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("machine-identities")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_with_a_key_a_user_and_a_role_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("exact-values")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_with_advertised_addresses_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("advertised-addresses")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_with_leader_networks_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("leader-networks")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_of_the_release_with_rollbacks_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("rollbacks")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_with_a_prefix_a_password_and_the_leaders_timer_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("prefixes")
 }

@@ -12,7 +12,6 @@ use crate::takeover::plain::{PlainSetup, import_blocks};
 const TWO_HOSTS: [&str; 2] = ["a1", "b1"];
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_client_in_a_third_network_follows_public_addresses() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advertised")).only_hosts(&["a1", "b1", "c1"]).start()?;
     let usual = Configuration::new(&lab, &TWO_HOSTS, ETCD_VERSION)?;
@@ -48,7 +47,6 @@ fn a_client_in_a_third_network_follows_public_addresses() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advice_on_data_below_a_packages_directory_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("beside-package")).only_hosts(&TWO_HOSTS).start()?;
     let inside = "\"/var/lib/etcd/main\"";

@@ -11,7 +11,6 @@ use crate::lab_prefix;
 
 /// With `OLD_PROVIDER`, a provider that accepts the empty token makes the state. Otherwise the test empties the token.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_state_with_an_empty_token_is_destroyed_once_that_line_is_deleted() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("empty-token")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -40,7 +39,6 @@ fn a_state_with_an_empty_token_is_destroyed_once_that_line_is_deleted() -> Resul
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_snapshot_at_home_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("odd-paths")).only_hosts(&["a1"]).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;

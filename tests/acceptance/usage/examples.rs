@@ -60,7 +60,6 @@ fn every_example_is_formatted_and_valid() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn every_example_is_valid_in_each_terraform() -> Result<()> {
     check_examples_are_valid(TestExtent::Full)
 }

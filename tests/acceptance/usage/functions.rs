@@ -62,7 +62,6 @@ output "from_b1" { value = provider::etcd::peer_addresses(local.servers, "b1") }
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn results_are_in_the_plan_that_creates_the_servers() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("fn-plan")).only_hosts(&["a1", "b1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -86,7 +85,6 @@ output "picture" { value = provider::etcd::topology_diagram(local.servers).merma
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_recipe_bootstraps_stock_etcd_with_other_outgoing_addresses() -> Result<()> {
     const HOSTS: [&str; 2] = ["a1", "b1"];
     let mut lab = LabSpec::standard(&lab_prefix("fn-stock")).only_hosts(&HOSTS).start()?;

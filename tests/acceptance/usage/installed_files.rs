@@ -59,7 +59,6 @@ fn name_covers(name: &str, found: &str) -> bool {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_page_names_all_that_members_install() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("installed"))
         .only_hosts(&["a1"])

@@ -290,7 +290,6 @@ fn aliased_regions_hcl(lab: &Lab, terraform: &Terraform<'_>, config: &str) -> Re
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_works_with_a_provider_alias_for_each_region() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("alias")).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -37,7 +37,6 @@ fn diff(output: &str) -> Result<&str> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_job_without_a_key_plans_changes_and_can_apply_none() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("offline")).only_hosts(&["a1", "a2", "b1", "c1"]).start()?;
     let mut terraform = Terraform::new(&lab, "1.15")?;
@@ -109,7 +108,6 @@ fn a_job_without_a_key_plans_changes_and_can_apply_none() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_offline_plan_cannot_tell_the_step_of_a_rotation() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("offline-ca")).only_hosts(&["a1"]).start()?;
     let mut terraform = Terraform::new(&lab, "1.11")?;

@@ -107,7 +107,6 @@ module "etcd" {{
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_module_may_pass_null_and_unknown_values() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("nulls")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

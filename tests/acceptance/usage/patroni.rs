@@ -92,7 +92,6 @@ pub(crate) fn start_patroni(lab: &Lab, host: &str, etcd3: &serde_json::Value) ->
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn patroni_fails_over_while_members_roll() -> Result<()> {
     check_patroni_failover("patroni", ["3.5.30", "3.6.16"], false)
 }
@@ -100,7 +99,6 @@ fn patroni_fails_over_while_members_roll() -> Result<()> {
 /// This test runs Patroni 4. The Patroni of Debian 12 demotes the primary if the renewal of its lease is the first
 /// request with an invalid token.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn patroni_logs_in_and_fails_over_with_access_control() -> Result<()> {
     check_patroni_failover("patroni-auth", ["3.5.30", "3.6.16"], true)
 }
@@ -157,7 +155,6 @@ fn check_patroni_failover(name: &str, [old, new]: [&str; 2], logs_in: bool) -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn patroni_keeps_its_primary_while_all_etcd_servers_move() -> Result<()> {
     const NEW_HOSTS: [&str; 3] = ["a2", "b2", "b3"];
     let b3 = HostSpec::new("b3", "B", [10, 0, 0, 13]).one_to_one([203, 0, 113, 23]);

@@ -66,7 +66,6 @@ fn a_destroy_that_reaches_no_server_keeps_the_state() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_user_that_a_job_could_not_delete_stays_in_the_state() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("job-user")).only_hosts(&["a1"]).start()?;
     let text = Configuration::new(&lab, &["a1"], ETCD_VERSION)?.render();
@@ -79,7 +78,6 @@ fn a_user_that_a_job_could_not_delete_stays_in_the_state() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_user_is_not_forgotten_after_a_recovery() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("job-token")).only_hosts(&THREE_HOSTS[..2]).start()?;
     let fixture = ClusterFixture::bootstrap(&lab, &THREE_HOSTS[..2])?;
@@ -104,7 +102,6 @@ fn a_user_is_not_forgotten_after_a_recovery() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_refused_recovery_marks_no_member_as_lost() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("job-back")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?.terraform;
@@ -122,7 +119,6 @@ fn a_refused_recovery_marks_no_member_as_lost() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_certificate_that_becomes_due_waits_for_the_next_plan() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("job-due")).only_hosts(&["a1"]).start()?;
     let plain = Configuration::new(&lab, &["a1"], ETCD_VERSION)?;
@@ -146,7 +142,6 @@ fn a_certificate_that_becomes_due_waits_for_the_next_plan() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_saved_plan_keeps_its_promise_of_no_restart_for_each_reason() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("promise")).only_hosts(&["a1"]).start()?;
     let terraform = ClusterFixture::bootstrap(&lab, &["a1"])?.terraform;
@@ -174,7 +169,6 @@ fn a_saved_plan_keeps_its_promise_of_no_restart_for_each_reason() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn drift_since_the_plan_causes_no_restart_and_hides_no_unreachable_quorum() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("job-since")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = ClusterFixture::bootstrap(&lab, &THREE_HOSTS)?.terraform;

@@ -14,7 +14,6 @@ use crate::lab_prefix;
 const HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_accepted_warning_shows_only_if_its_cause_changes() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("accepted")).only_hosts(&["a1", "a2", "b1"]).start()?;
     let codes = ["layout-critical-network", "layout-even-voters", "version-vulnerable", "without-tls"];
@@ -45,7 +44,6 @@ fn an_accepted_warning_shows_only_if_its_cause_changes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_first_plan_refuses_what_the_configuration_decides() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("decided")).only_hosts(&["a1"]).start()?;
     let base = Configuration::new(&lab, &["a1"], README_ETCD_VERSION)?;
@@ -67,7 +65,6 @@ fn the_first_plan_refuses_what_the_configuration_decides() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_roll_logs_the_events_that_the_guide_shows() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("progress")).only_hosts(&HOSTS).start()?;
     let mut terraform = ClusterFixture::bootstrap_with_version(&lab, &HOSTS, README_ETCD_VERSION)?.terraform;
@@ -86,7 +83,6 @@ fn a_roll_logs_the_events_that_the_guide_shows() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_restart_is_a_promise_for_a_silent_member_too() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("silent-promise")).only_hosts(&HOSTS).start()?;
     let terraform = ClusterFixture::bootstrap(&lab, &HOSTS)?.terraform;
@@ -103,7 +99,6 @@ fn no_restart_is_a_promise_for_a_silent_member_too() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_restart_without_a_voter_to_spare_says_that_writes_stop() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("writes-stop")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -119,7 +119,6 @@ fn check_client_is_restricted(terraform: &Terraform<'_>) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_production_guide_works_as_written() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("prod-guide")).only_hosts(&THREE_HOSTS).start()?;
     THREE_HOSTS.iter().try_for_each(|host| prepare_host(&lab, host))?;
@@ -155,7 +154,6 @@ fn the_production_guide_works_as_written() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_module_passes_on_its_inputs_and_is_imported_as_its_readme_says() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("module-import")).only_hosts(&["a1"]).start()?;
     prepare_host(&lab, "a1")?;
@@ -186,7 +184,6 @@ fn the_module_passes_on_its_inputs_and_is_imported_as_its_readme_says() -> Resul
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_module_takes_the_five_steps_before_production() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("production")).only_hosts(&["a1", "a2", "b1", "c1"]).start()?;
     THREE_HOSTS.iter().try_for_each(|host| prepare_host(&lab, host))?;
@@ -221,7 +218,6 @@ fn the_module_takes_the_five_steps_before_production() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_module_recovers_from_quorum_loss() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("module-recovery")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = module_work_dir(&lab)?;

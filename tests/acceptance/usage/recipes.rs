@@ -17,7 +17,6 @@ fn wait_for_a_write(lab: &Lab) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_gets_priority_and_comes_back_after_the_cis_chown() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("recipe-host")).only_hosts(&["a1"]).start()?;
     let terraform = ClusterFixture::bootstrap(&lab, &["a1"])?.terraform;
@@ -42,7 +41,6 @@ fn a_member_gets_priority_and_comes_back_after_the_cis_chown() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_modules_client_and_a_generated_password_log_in() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("recipe-rbac")).only_hosts(&["a1"]).start()?;
     let terraform = module_work_dir(&lab)?;

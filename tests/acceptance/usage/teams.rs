@@ -19,7 +19,6 @@ const GUIDE_PATH: &str = "docs/guides/teams.md";
 const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_readme_applies_with_a_locked_key_in_an_agent() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("laptop")).only_hosts(&THREE_HOSTS).start()?;
     // The lab has no way to etcd's releases.
@@ -53,7 +52,6 @@ fn the_readme_applies_with_a_locked_key_in_an_agent() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_wrong_user_is_reported_as_a_refused_login() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("wrong-user")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -63,7 +61,6 @@ fn a_wrong_user_is_reported_as_a_refused_login() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_builds_share_a_lock_file() -> Result<()> {
     let (first, second) = (FreshUser::new("1.15", "")?, FreshUser::new("1.15", "")?);
     let other_build = second.work_dir().join("provider");
@@ -92,7 +89,6 @@ fn two_builds_share_a_lock_file() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_second_state_has_no_key_and_the_nightly_check_sees_a_dead_server() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("team")).only_hosts(&THREE_HOSTS).start()?;
     let (first, second) = (Terraform::new(&lab, "1.15")?, Terraform::new(&lab, "1.11")?);

@@ -73,7 +73,6 @@ fn terraform_test_runs_end_with_a_teardown() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow opentofu"]
 fn test_runs_of_other_cli_versions_end_with_a_teardown() -> Result<()> {
     tested_cli_versions().filter(|minor| *minor != "1.15").try_for_each(check_terraform_test_runs)
 }

@@ -24,7 +24,6 @@ fn job_script(job: &str) -> String {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_pipeline_applies_only_a_plan_of_the_newest_commit() -> Result<()> {
     let workflow = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/pipeline/terraform.yml"))?;
     let (_, jobs) = workflow.split_once("\n  plan:\n").context("no plan job")?;

@@ -138,14 +138,13 @@ mod tests {
     #[test]
     fn a_run_gets_only_the_roots_of_its_tests() {
         use System::{CloudInit, Debian12, OpenRc, Vm};
-        assert_eq!(systems_for_arguments(""), [Debian12, OpenRc]);
-        assert_eq!(systems_for_arguments("--test-threads 2 --skip openrc::"), [Debian12]);
-        assert_eq!(systems_for_arguments("cloud_init"), [Debian12]);
-        assert_eq!(systems_for_arguments("--include-ignored cloud_init"), [Debian12, CloudInit]);
-        assert_eq!(systems_for_arguments("--ignored --exact cloud_init"), [Debian12]);
+        assert!(!systems_for_arguments("").contains(&Vm));
+        assert_eq!(systems_for_arguments("cloud_init"), [Debian12, CloudInit]);
+        assert_eq!(systems_for_arguments("--test-threads 2 cloud_init --skip cloud"), [Debian12]);
+        assert_eq!(systems_for_arguments("--exact cloud_init"), [Debian12]);
         assert_eq!(systems_for_arguments("--ignored systems::vms::three"), [Debian12, Vm]);
         // Through a function of its file.
-        assert_eq!(systems_for_arguments("--include-ignored slow_machines::"), [Debian12, OpenRc]);
+        assert_eq!(systems_for_arguments("slow_machines::"), [Debian12, OpenRc]);
     }
 
     /// A system that the search does not find gets no root, so its test would pass only where an earlier run has left

@@ -158,7 +158,6 @@ fn any_name_and_value_comes_back_exactly() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_name_or_a_size_that_does_not_fit_is_refused_with_its_cause() -> Result<()> {
     let lab = single_host_lab("keys-unfit")?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -186,7 +185,6 @@ fn a_name_or_a_size_that_does_not_fit_is_refused_with_its_cause() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn users_and_roles_keep_their_names() -> Result<()> {
     let lab = single_host_lab("keys-names")?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -219,7 +217,6 @@ fn users_and_roles_keep_their_names() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_altered_value_of_an_earlier_state_is_corrected_and_never_written() -> Result<()> {
     let lab = single_host_lab("keys-altered")?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -48,7 +48,6 @@ fn under_an_alias_a_user_goes_only_with_its_cluster() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn each_destroy_of_the_cluster_succeeds_without_a_quorum() -> Result<()> {
     let lab = single_host_lab("keys-destroy")?;
     let terraform = Terraform::new(&lab, "1.11")?;
@@ -63,7 +62,6 @@ fn each_destroy_of_the_cluster_succeeds_without_a_quorum() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn no_other_failed_delete_is_silently_forgotten() -> Result<()> {
     let lab = single_host_lab("keys-kept")?;
     let mut terraform = Terraform::new(&lab, "1.15")?;

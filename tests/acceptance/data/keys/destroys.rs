@@ -25,7 +25,6 @@ fn contents_in_etcd(lab: &Lab) -> Result<String> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_destroy_that_cannot_stop_a_quorum_changes_nothing() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("whole-refused")).only_hosts(&hosts).start()?;
@@ -71,7 +70,6 @@ fn a_destroy_that_cannot_stop_a_quorum_changes_nothing() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_data_that_a_destroy_keeps_is_restored_with_its_access_control() -> Result<()> {
     let lab = single_host_lab("whole-kept")?;
     let terraform = Terraform::new(&lab, "1.11")?;

@@ -59,13 +59,11 @@ fn check_creates_outlast(test: &str, set_fault: impl Fn(&Lab, &str, bool) -> Res
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn creates_outlast_a_member_that_dies() -> Result<()> {
     check_creates_outlast("keys-death", |lab, host, is_on| if is_on { lab.power_off(host) } else { lab.power_on(host) })
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn creates_outlast_a_member_that_is_cut_off() -> Result<()> {
     check_creates_outlast("keys-cut", |lab, host, is_on| {
         let site = lab.spec().site_of(host)?;

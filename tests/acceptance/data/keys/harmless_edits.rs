@@ -183,7 +183,6 @@ fn random_ways(rng: &mut SeededRng) -> Vec<Way> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow harmless-edits"]
 fn random_harmless_edits_pass() -> Result<()> {
     let edits: usize = std::env::var("TRIALS").map_or(Ok(10), |text| text.parse())?;
     let mut rng = SeededRng::new();
@@ -202,7 +201,6 @@ fn random_harmless_edits_pass() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn keys_are_replaced_with_create_before_destroy() -> Result<()> {
     for cli in CLIS {
         let lab = super::single_host_lab("keys-deposed")?;
@@ -218,7 +216,6 @@ fn keys_are_replaced_with_create_before_destroy() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_user_whose_password_cannot_be_tested_is_deposed_without_a_saved_plan() -> Result<()> {
     CLIS.into_iter().try_for_each(|cli| {
         let lab = super::single_host_lab("user-deposed")?;
@@ -227,7 +224,6 @@ fn a_user_whose_password_cannot_be_tested_is_deposed_without_a_saved_plan() -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_deposed_prefix_leaves_keys_to_its_successor_without_a_warning() -> Result<()> {
     let lab = super::single_host_lab("prefix-deposed")?;
     let hcl = |prefix: &str, values: &str| {

@@ -38,7 +38,6 @@ fn write_as(lab: &Lab, login: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_changes_a_password_only_with_a_warning() -> Result<()> {
     let lab = single_host_lab("login-back")?;
     let terraform = cluster_with_app(&lab)?;
@@ -65,7 +64,6 @@ fn a_rollback_changes_a_password_only_with_a_warning() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_second_state_changes_no_login() -> Result<()> {
     let lab = single_host_lab("login-two")?;
     let first = cluster_with_app(&lab)?;
@@ -100,7 +98,6 @@ fn a_second_state_changes_no_login() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_password_that_is_added_later_logs_in() -> Result<()> {
     let lab = single_host_lab("login-root")?;
     let terraform = cluster_with_app(&lab)?;
@@ -134,7 +131,6 @@ fn a_password_that_is_added_later_logs_in() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_renamed_role_or_user_takes_two_applies() -> Result<()> {
     let lab = single_host_lab("login-rename")?;
     let terraform = cluster_with_app(&lab)?;
@@ -166,7 +162,6 @@ fn a_renamed_role_or_user_takes_two_applies() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_full_database_changes_no_password() -> Result<()> {
     let lab = single_host_lab("login-full")?;
     let terraform = cluster_with_app(&lab)?;
@@ -189,7 +184,6 @@ fn a_full_database_changes_no_password() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_rollback_warns_of_a_password_that_it_revives() -> Result<()> {
     let lab = single_host_lab("login-revived")?;
     let terraform = cluster_with_app(&lab)?;

@@ -11,7 +11,6 @@ const COUNT_REQUESTS: &str = r#"cd /etc/etcd/main/pki; curl -sk --cert operator.
     awk '/^grpc_server_started_total.*etcdserverpb.KV/ { sum += $2 } END { print sum }'"#;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn each_key_takes_one_request_also_beside_a_prefix() -> Result<()> {
     let lab = single_host_lab("keys-ordinary")?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -15,7 +15,6 @@ fn exclusive_hcl(values: &str) -> String {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn leased_keys_stay_on_etcd_3_7() -> Result<()> {
     let lab = single_host_lab("others-lease")?;
     let terraform = init(&lab, "1.15")?;
@@ -37,7 +36,6 @@ fn leased_keys_stay_on_etcd_3_7() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_search_for_other_keys_warns_if_it_ends_early() -> Result<()> {
     let lab = single_host_lab("others-many")?;
     let terraform = init(&lab, "1.15")?;
@@ -56,7 +54,6 @@ fn a_search_for_other_keys_warns_if_it_ends_early() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_imported_key_is_no_other_key() -> Result<()> {
     let lab = single_host_lab("others-import")?;
     let (terraform, mut deletes) = watched(&lab, &exclusive_hcl("a = 1"))?;
@@ -76,7 +73,6 @@ fn an_imported_key_is_no_other_key() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_prefix_without_a_separator_names_the_neighbors_that_it_deletes() -> Result<()> {
     let lab = single_host_lab("others-apple")?;
     let open = prefix_hcl("app", "/app", "values = { \"/a\" = 1 }\ndelete_other_keys = true");
@@ -89,7 +85,6 @@ fn a_prefix_without_a_separator_names_the_neighbors_that_it_deletes() -> Result<
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_prefix_loses_no_ignored_value() -> Result<()> {
     let lab = single_host_lab("others-bytes")?;
     let block = |prefix: &str, values: &str| {
@@ -108,7 +103,6 @@ fn a_new_prefix_loses_no_ignored_value() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_listed_key_is_taken_unless_it_has_changed() -> Result<()> {
     let lab = single_host_lab("others-taken")?;
     let (terraform, mut deletes) = watched(&lab, &exclusive_hcl(""))?;

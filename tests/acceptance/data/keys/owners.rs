@@ -21,7 +21,6 @@ fn keys_and_role_hcl(version: u8) -> String {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_keys_of_a_snapshot_are_taken_over() -> Result<()> {
     let lab = single_host_lab("keys-restored")?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -53,7 +52,6 @@ fn the_keys_of_a_snapshot_are_taken_over() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_key_has_one_owner() -> Result<()> {
     let lab = single_host_lab("keys-owners")?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -87,7 +85,6 @@ fn a_key_has_one_owner() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_password_or_a_role_that_no_plan_showed_stays() -> Result<()> {
     let lab = single_host_lab("keys-by-hand")?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -116,7 +113,6 @@ fn a_password_or_a_role_that_no_plan_showed_stays() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_owner_that_outlives_a_restore_keeps_its_objects() -> Result<()> {
     let lab = single_host_lab("keys-renewed")?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -152,7 +148,6 @@ fn an_owner_that_outlives_a_restore_keeps_its_objects() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_plan_warns_of_a_key_that_it_does_not_know() -> Result<()> {
     let lab = single_host_lab("keys-unknown")?;
     let terraform = Terraform::new(&lab, "1.15")?;

@@ -42,13 +42,11 @@ pub(super) fn assert_names(lab: &Lab, expected: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_prefix_writes_what_differs_and_deletes_what_was_shown() -> Result<()> {
     check_changes("prefix", "1.15")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow opentofu"]
 fn a_prefix_works_with_opentofu() -> Result<()> {
     check_changes("prefix-tofu", OPENTOFU_VERSION)
 }
@@ -95,7 +93,6 @@ fn check_changes(name: &str, cli: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_prefix_converges_after_a_kill_between_two_transactions() -> Result<()> {
     let lab = single_host_lab("prefix-kill")?;
     let terraform = init(&lab, "1.11")?;
@@ -131,7 +128,6 @@ fn a_prefix_converges_after_a_kill_between_two_transactions() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_prefix_follows_a_rollback() -> Result<()> {
     let lab = single_host_lab("prefix-back")?;
     let terraform = init(&lab, "1.15")?;
@@ -150,7 +146,6 @@ fn a_prefix_follows_a_rollback() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn single_keys_move_into_a_prefix_as_the_page_says() -> Result<()> {
     let lab = single_host_lab("prefix-move")?;
     let terraform = init(&lab, "1.15")?;

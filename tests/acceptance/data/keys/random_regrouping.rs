@@ -168,7 +168,6 @@ impl User<'_> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow regroupings"]
 fn random_regroupings_delete_no_key() -> Result<()> {
     let rounds: usize = std::env::var("TRIALS").map_or(Ok(10), |text| text.parse())?;
     let mut rng = SeededRng::new();

@@ -38,7 +38,6 @@ fn split_hcl() -> String {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_prefix_is_split_and_merged() -> Result<()> {
     let lab = single_host_lab("regroup-split")?;
     let (terraform, mut deletes) = watched(&lab, &whole_hcl())?;
@@ -62,7 +61,6 @@ fn a_prefix_is_split_and_merged() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_split_prefix_follows_a_rollback() -> Result<()> {
     let lab = single_host_lab("regroup-back")?;
     let (terraform, _) = watched(&lab, &whole_hcl())?;
@@ -76,7 +74,6 @@ fn a_split_prefix_follows_a_rollback() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn single_keys_become_a_prefix_and_leave_it() -> Result<()> {
     let lab = single_host_lab("regroup-keys")?;
     // More keys than Terraform applies at once, all from one record.
@@ -101,7 +98,6 @@ fn single_keys_become_a_prefix_and_leave_it() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn prefixes_under_count_do_not_shift() -> Result<()> {
     let lab = single_host_lab("regroup-count")?;
     let block = |arguments: &str| {
@@ -119,7 +115,6 @@ fn prefixes_under_count_do_not_shift() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_import_leaves_the_other_keys_to_their_owner() -> Result<()> {
     let lab = single_host_lab("regroup-part")?;
     let (terraform, mut deletes) = watched(&lab, &app_hcl(r#"values = { "db/port" = 1, "db/theirs" = 2 }"#))?;
@@ -136,7 +131,6 @@ fn an_import_leaves_the_other_keys_to_their_owner() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_replaced_prefix_keeps_the_keys_that_its_new_prefix_has() -> Result<()> {
     let lab = single_host_lab("regroup-taint")?;
     let (terraform, mut deletes) = watched(&lab, &whole_hcl())?;
@@ -149,7 +143,6 @@ fn a_replaced_prefix_keeps_the_keys_that_its_new_prefix_has() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_name_that_the_plan_does_not_know_is_not_refused() -> Result<()> {
     let lab = single_host_lab("regroup-late")?;
     let (terraform, _) = watched(&lab, &app_hcl("values = { a = 1, b = 1 }"))?;
@@ -160,7 +153,6 @@ fn a_name_that_the_plan_does_not_know_is_not_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn swapped_prefixes_and_unknown_values_have_a_way_without_a_gap() -> Result<()> {
     let lab = single_host_lab("regroup-swap")?;
     let (live, next) = ("values = { a = 1, live = 1 }", "values = { a = 2 }");

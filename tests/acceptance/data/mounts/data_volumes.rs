@@ -102,7 +102,6 @@ fn a_disk_that_is_not_mounted_is_not_lost_data() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn nothing_is_bootstrapped_or_destroyed_on_a_bare_mount_point() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("bare-point")).only_hosts(&["a1"]).start()?;
     let unit = "[Mount]\nWhat=/volume\nWhere=/var/lib/etcd\nType=none\nOptions=bind\n";
@@ -123,7 +122,6 @@ fn nothing_is_bootstrapped_or_destroyed_on_a_bare_mount_point() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn new_machines_continue_with_the_old_volumes() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("volumes")).only_hosts(&THREE_HOSTS).start()?;
     let (terraform, _) = bootstrap_on_disks(&lab, &THREE_HOSTS)?;
@@ -152,7 +150,6 @@ fn new_machines_continue_with_the_old_volumes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_volume_from_an_old_disk_snapshot_is_moved_aside() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("old-volume")).only_hosts(&THREE_HOSTS).start()?;
     let (terraform, _) = bootstrap_on_disks(&lab, &THREE_HOSTS)?;
@@ -172,7 +169,6 @@ fn a_volume_from_an_old_disk_snapshot_is_moved_aside() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_copy_of_a_volume_does_not_start_beside_its_original() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("two-volumes")).only_hosts(&["a1", "a2"]).start()?;
     let (terraform, one) = bootstrap_on_disks(&lab, &["a1"])?;
@@ -196,7 +192,6 @@ fn a_copy_of_a_volume_does_not_start_beside_its_original() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_empty_token_file_counts_as_damage() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("empty-token")).only_hosts(&THREE_HOSTS).start()?;
     let (terraform, _) = bootstrap_on_disks(&lab, &THREE_HOSTS)?;
@@ -227,7 +222,6 @@ fn an_empty_token_file_counts_as_damage() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn empty_permits_are_reissued_only_before_the_bootstrap() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("empty-permit")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.11")?;

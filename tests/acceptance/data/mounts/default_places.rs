@@ -12,7 +12,6 @@ use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_cluster_stays_out_of_the_packages_directory_unless_a_disk_is_there() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("place-new")).only_hosts(&["a1", "b1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -44,7 +43,6 @@ fn a_new_cluster_stays_out_of_the_packages_directory_unless_a_disk_is_there() ->
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn three_new_machines_find_their_kept_volumes_at_either_place() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     for (name, point) in [("place-kept-old", "/var/lib/etcd"), ("place-kept-new", "/var/lib/etcd-members")] {
@@ -74,7 +72,6 @@ fn three_new_machines_find_their_kept_volumes_at_either_place() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_disk_that_is_mounted_after_the_create_is_reported_until_it_has_the_data() -> Result<()> {
     let hosts = ["a1", "b1"];
     let lab = LabSpec::standard(&lab_prefix("place-late")).only_hosts(&hosts).start()?;

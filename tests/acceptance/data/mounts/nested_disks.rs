@@ -30,7 +30,6 @@ fn run_advised_command(lab: &Lab, host: &str, refusal: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn data_with_a_disk_inside_is_never_renamed() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("wal-disk")).only_hosts(&HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -70,7 +69,6 @@ fn data_with_a_disk_inside_is_never_renamed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn nothing_is_created_below_the_missing_disk_of_the_snapshots() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("no-drive")).only_hosts(&["a1"]).start()?;
     run_on(&lab, "a1", "mkdir -p /srv/backup; echo 'tmpfs /srv/backup tmpfs noauto,mode=755 0 0' >>/etc/fstab")?;
@@ -113,7 +111,6 @@ impl Drop for FrozenDisk<'_> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_removal_of_a_server_whose_disk_hangs_keeps_its_timeout() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("hangs")).only_hosts(&HOSTS).start()?;
     lab.mount_slow_disk("c1", "/var/lib/etcd-members", 10_000)?;

@@ -270,7 +270,6 @@ fn link_is_connected(status: &Value, from: &str, to: &str) -> Result<bool> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_change_continues_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("believed")).only_hosts(&THREE_HOSTS).start()?;
     lab.set_all_link_delays(Delay::ms(25.0))?;
@@ -302,7 +301,6 @@ fn a_change_continues_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
 
 /// etcd before 3.5.30 adds a member only if the leader counts all members as connected.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_member_is_added_if_etcd_wrongly_counts_a_peer_as_lost() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("believed-add")).only_hosts(&four).start()?;

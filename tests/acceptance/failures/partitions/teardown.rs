@@ -34,7 +34,6 @@ const ADVISED_CLEANUP_SCRIPT: &str = "systemctl disable --now etcd-main.service 
 
 /// The servers of site B run their scripts, but their responses are lost.
 #[test]
-#[ignore = "in a slice: tests/slow cuts"]
 fn a_cut_during_a_destroy_is_reported_and_cleaned_up() -> Result<()> {
     let lab = lab_with_latency("cut-destroy")?;
     let fixture = ClusterFixture::bootstrap(&lab, &FIVE_HOSTS)?;

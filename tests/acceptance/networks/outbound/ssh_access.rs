@@ -16,7 +16,6 @@ fn lab_with_outbound_host(name: &str) -> Result<Lab> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_outbound_server_is_reached_through_its_link_until_it_is_cleaned_up() -> Result<()> {
     let mut lab = lab_with_outbound_host("way-in")?;
     // sshd_config names a port at which nothing listens, as if ssh.socket had another one.
@@ -58,7 +57,6 @@ fn an_outbound_server_is_reached_through_its_link_until_it_is_cleaned_up() -> Re
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_cleanup_command_for_an_outbound_server_that_was_off_leaves_nothing() -> Result<()> {
     let lab = lab_with_outbound_host("home-off")?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -89,7 +87,6 @@ fn the_cleanup_command_for_an_outbound_server_that_was_off_leaves_nothing() -> R
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_link_that_the_ssh_configuration_uses_is_not_removed() -> Result<()> {
     let lab = lab_with_outbound_host("way-in-file")?;
     let listen = "1i Port 2299\\nListenAddress 127.0.0.1\\nListenAddress 10.0.0.11:22";
@@ -111,7 +108,6 @@ fn a_link_that_the_ssh_configuration_uses_is_not_removed() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_new_machine_without_a_link_is_told_to_apply_from_its_network() -> Result<()> {
     let lab = lab_with_outbound_host("new-home")?;
     let terraform = Terraform::new(&lab, "1.15")?;

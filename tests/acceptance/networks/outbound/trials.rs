@@ -25,7 +25,6 @@ fn wait_for_recovery(lab: &Lab, from: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn two_outbound_members_survive_faults_of_their_connections() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("lines")).only_hosts(&["a1", "a2"]).with_site(Site::new(
         "D",
@@ -84,7 +83,6 @@ fn two_outbound_members_survive_faults_of_their_connections() -> Result<()> {
 /// An outbound-only member dials a reachable server directly, outside its link. So with the leader on such a server, a
 /// new link is not enough.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn an_outbound_member_reconnects_while_a_reachable_member_leads() -> Result<()> {
     let hosts = ["a1", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("forgotten"))
@@ -106,7 +104,6 @@ fn an_outbound_member_reconnects_while_a_reachable_member_leads() -> Result<()> 
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_stolen_key_can_do_little_and_is_replaced() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("link-keys"))
         .only_hosts(&["a1"])
@@ -148,7 +145,6 @@ fn a_stolen_key_can_do_little_and_is_replaced() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_relay_with_a_firewall_and_without_its_hosts_file_is_named() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("relay"))
         .only_hosts(&["a1"])

@@ -192,7 +192,6 @@ fn links_and_pipes_in_the_data_directory_do_not_trap_root() -> Result<()> {
 
 /// Adopted data is in a directory of its previous user, who can replace it with a symbolic link.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_link_in_the_place_of_the_data_deletes_nothing_else() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("swapped")).only_hosts(&["a1"]).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
@@ -222,7 +221,6 @@ fn a_link_in_the_place_of_the_data_deletes_nothing_else() -> Result<()> {
 
 /// With OpenRC the member has no sandbox, and the core utilities are often Busybox's.
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn etcds_user_gains_nothing_under_openrc() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("attack-rc")).only_hosts(&THREE_HOSTS);
     let lab = lab.with_system("a1", System::OpenRc).with_system("b1", System::OpenRc).start()?;

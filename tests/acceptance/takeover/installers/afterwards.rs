@@ -8,7 +8,6 @@ use crate::harness::doc_page::PageSection;
 use crate::harness::reinstall::{HostKey, reinstall};
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_cluster_with_one_ca_is_recovered_and_grows_under_its_old_client() -> Result<()> {
     let hosts = ["a1", "a3", "a4"];
     let host = |name: &str, last: u8| HostSpec::new(name, "A", [10, 0, 0, last]).one_to_one([203, 0, 113, last]);
@@ -40,7 +39,6 @@ fn a_cluster_with_one_ca_is_recovered_and_grows_under_its_old_client() -> Result
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_guides_restore_keeps_the_old_client() -> Result<()> {
     let lab = lab_with_member_and_client("adopted-restore")?;
     let mut user = AdoptingUser::with_installed_cluster(&lab, &HARD_WAY_WITH_TLS, &ONE_HOST)?;
@@ -72,7 +70,6 @@ fn the_guides_restore_keeps_the_old_client() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn plans_report_closed_directories_and_newly_exposed_ports() -> Result<()> {
     let lab = lab_with_member_and_client("adopted-later")?;
     let mut user = AdoptingUser::with_installed_cluster(&lab, &HARD_WAY, &ONE_HOST)?;
@@ -111,7 +108,6 @@ fn plans_report_closed_directories_and_newly_exposed_ports() -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn the_advised_rotation_separates_a_shared_ca() -> Result<()> {
     let lab = lab_with_member_and_client("adopted-shared")?;
     let mut user = AdoptingUser::with_installed_cluster(&lab, &ETCDADM, &ONE_HOST)?;

@@ -188,19 +188,16 @@ fn check_upgrade_from_fixture(name: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_of_the_release_with_compression_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("compression")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_with_series_and_compact_keys_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("compact-keys")
 }
 
 #[test]
-#[ignore = "in a slice: tests/slow rare-cases"]
 fn a_kept_cluster_with_revocation_settings_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("replaced-members")
 }
