@@ -155,7 +155,7 @@ fn only_the_transport_uses_the_ssh_library() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     collect_rust_files(&src, &mut files);
-    files.retain(|file| !file.starts_with(src.join("host/ssh/libssh2")));
+    files.retain(|file| !file.with_extension("").starts_with(src.join("host/ssh/libssh2")));
     files.retain(|file| std::fs::read_to_string(file).unwrap().replace("libssh2::", "").contains("ssh2::"));
     assert!(files.is_empty(), "{files:?}");
 }

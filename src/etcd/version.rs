@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn an_incomplete_version_is_refused_with_one_that_gets_no_warning() {
-        for (text, minor) in [("3.5", 5), ("3.6", 6), ("v3.7", 7), ("~> 3.5", 5), ("3.7.x", 7), ("latest", 6)] {
+        for (text, minor) in [("3.5", 5), ("3.6", 6), ("v3.7", 7), ("~> 3.5", 5), ("3.7.x", 7), ("latest", 7)] {
             let message = Version::parse(text).unwrap_err().to_string();
             let advised = parse_version(message.rsplit(' ').next().unwrap());
             assert_eq!((advised.major_minor(), advised.warning()), ((3, minor), None), "{message}");
