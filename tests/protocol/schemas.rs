@@ -8,14 +8,8 @@ use terraform_provider_etcd::provider::provider;
 
 use crate::terraform::{Workspace, combined_output};
 
-/// Each has its upgrade step in the changelog or in `docs/earlier-builds.md`.
-const DOCUMENTED_BREAKS: [&str; 5] = [
-    ".data_source_schemas.etcd_keys.block.attributes.values: became sensitive",
-    ".data_source_schemas.etcd_keys.block.attributes.values_base64: became sensitive",
-    ".resource_schemas.etcd_k3s_server.block.attributes.configuration: became sensitive",
-    ".resource_schemas.etcd_key.block.attributes.cluster_carried_over: is gone",
-    ".resource_schemas.etcd_key_prefix.block.attributes.cluster_carried_over: is gone",
-];
+/// Each has its upgrade step in the changelog.
+const DOCUMENTED_BREAKS: [&str; 0] = [];
 
 /// The differences between two schemas that would break a configuration, each as a path with its reason.
 fn breaking_changes(at: &str, old: &Json, new: &Json) -> Vec<String> {
@@ -78,7 +72,7 @@ async fn the_schema_has_all_that_the_release_had() {
     // Terraform lists actions and list resources from 1.14 on.
     let printed = workspace.run_terraform_version("1.15", &["providers", "schema", "-json"]).await;
     let now: Json = serde_json::from_slice(&printed.stdout).unwrap_or_else(|_| panic!("{}", combined_output(&printed)));
-    let old = std::fs::read_to_string(etcd_lab::Fixture::unpack("compression").join("schema.json")).unwrap();
+    let old = std::fs::read_to_string(etcd_lab::Fixture::unpack("release").join("schema.json")).unwrap();
     let old: Json = serde_json::from_str(&old).unwrap();
     let of_provider = |all: &Json| all["provider_schemas"]["registry.terraform.io/crossnet/etcd"].clone();
     assert_eq!(breaking_changes("", &of_provider(&old), &of_provider(&now)), DOCUMENTED_BREAKS);

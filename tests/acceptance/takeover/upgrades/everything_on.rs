@@ -188,7 +188,7 @@ fn check_upgrade_from_fixture(name: &str) -> Result<()> {
 }
 
 #[test]
-fn a_kept_cluster_of_the_release_with_compression_is_upgraded() -> Result<()> {
+fn a_kept_cluster_with_compression_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("compression")
 }
 
@@ -200,4 +200,9 @@ fn a_kept_cluster_with_series_and_compact_keys_is_upgraded() -> Result<()> {
 #[test]
 fn a_kept_cluster_with_revocation_settings_is_upgraded() -> Result<()> {
     check_upgrade_from_fixture("replaced-members")
+}
+
+#[test]
+fn a_kept_cluster_of_the_release_is_upgraded() -> Result<()> {
+    check_upgrade_from_fixture("release")
 }
