@@ -51,7 +51,8 @@ attributes! {
         /// Default: any member can lead, and no timer runs.
         pub leader_networks: Option<BTreeSet<Option<String>>>,
         /// Whether a small service on each server closes peer connections that have stopped responding, for example
-        /// because a NAT dropped them. The servers need `ss`. A change restarts no member. Default: true.
+        /// because a NAT dropped them. Releases of etcd that close them get no service. The servers need `ss`. A change
+        /// restarts no member. Default: true.
         pub close_silent_connections: Option<bool>,
         /// If true, the provider refuses to destroy the cluster. Default: unset, which allows a destroy. The provider
         /// also refuses to replace so many machines at once that the cluster loses its quorum. To allow such a
