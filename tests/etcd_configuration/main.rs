@@ -11,11 +11,11 @@ mod option_sweep;
 mod sshd;
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use etcd_lab::free_port;
 use terraform_provider_etcd::core::topology::{ClusterName, Domain, NetworkName, Scheme, Server, ServerName, Topology};
 use terraform_provider_etcd::etcd::certificates::{
     Ca, CaPurpose, LeafCertificate, LeafRequest, RevocationList, parse_revocation_entry,
@@ -49,10 +49,6 @@ impl Drop for ChildGuard {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 fn write_leaf(dir: &Path, name: &str, leaf: &LeafCertificate) -> (PathBuf, PathBuf) {

@@ -187,6 +187,6 @@ async fn a_dead_server_does_not_block_its_bastion() {
 #[tokio::test]
 async fn a_relay_without_a_link_is_explained() {
     let relay = Sshd::start("");
-    let refused = crate::connect(&target_behind_bastion(&relay, &relay, crate::sshd::free_port())).await;
+    let refused = crate::connect(&target_behind_bastion(&relay, &relay, etcd_lab::free_port())).await;
     assert!(refused.is_err_and(|error| error.to_string().contains("`ssh_link`")));
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use etcd_lab::free_port;
 use terraform_provider_etcd::core::topology::ClusterName;
 use terraform_provider_etcd::etcd::api::{ApiError, ApiTarget, ClientTlsCredentials, HttpPageClient, MemberApi};
 use terraform_provider_etcd::etcd::certificates::{Ca, CaPurpose, LeafCertificate, LeafRequest};
@@ -14,7 +15,7 @@ use terraform_provider_etcd::host::{ConnectOptions, Host, Secret};
 use time::OffsetDateTime;
 
 use crate::hosts;
-use crate::sshd::{Sshd, free_port};
+use crate::sshd::Sshd;
 
 const API_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -7,9 +7,10 @@ use terraform_provider_etcd::host::{
     Sudo, UploadOutcome,
 };
 
+use etcd_lab::free_port;
+
 use crate::sshd::{
-    Agent, PASSWORD, Sshd, User, add_key_with_passphrase, free_port, hashed_known_hosts, make_key, run_checked,
-    sign_user_key,
+    Agent, PASSWORD, Sshd, User, add_key_with_passphrase, hashed_known_hosts, make_key, run_checked, sign_user_key,
 };
 use crate::{connect, hosts, run_line, upload_of};
 

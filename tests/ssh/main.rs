@@ -19,7 +19,8 @@ mod tunnels;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use sshd::{Sshd, free_port};
+use etcd_lab::free_port;
+use sshd::Sshd;
 use terraform_provider_etcd::host::{
     ConnectError, ConnectOptions, FileToWrite, Host, RunError, Script, SshConnectionPool, SshTarget, Upload,
     UploadError, UploadOutcome,

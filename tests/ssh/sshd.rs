@@ -1,11 +1,12 @@
 //! A private SSH server on loopback, and users for it. Needs root, `openssh-server` and `sudo`.
 
 use std::fs;
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use etcd_lab::free_port;
 use terraform_provider_etcd::host::{Credential, HostKeyPolicy, Secret, SshTarget};
 
 /// A running sshd, which is killed when this value is dropped.
@@ -32,16 +33,6 @@ pub(crate) fn sign_user_key(ca: &Path, key: &Path, user: &str) {
     run_checked(
         Command::new("ssh-keygen").args(["-q", "-I", "test", "-n", user, "-s"]).arg(ca).arg(key.with_extension("pub")),
     );
-}
-
-/// A port on which nobody listens. A closed connection stays on it in TIME_WAIT, so for a minute the kernel gives it to no
-/// other test. sshd and etcd can still bind it, with `SO_REUSEADDR`.
-pub(crate) fn free_port() -> u16 {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    let address = listener.local_addr().expect("bound");
-    let _client = TcpStream::connect(address).expect("connected");
-    drop(listener.accept().expect("accepted"));
-    address.port()
 }
 
 impl Sshd {

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use etcd_lab::free_port;
 use terraform_provider_etcd::host::TunnelError;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, split};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::sshd::{Sshd, free_port};
+use crate::sshd::Sshd;
 use crate::{connect, run_line};
 
 /// Listens at a loopback port, calls `handle` for each connection, and returns the port.

@@ -15,7 +15,7 @@
 //! * [`Lab`]: starts all of it, operates it, takes it down.
 //! * [`offline`]: the namespace without a way out in which tests run. `required_roots`: the roots that have to be built
 //!   before that.
-//! * [`needs`], `cache` and [`Fixture`]: what a test finds on this machine. Only these compile on other systems too.
+//! * [`needs`], `cache`, [`Fixture`] and [`free_port`]: what a test finds on this machine. Only these compile on other systems too.
 
 mod cache;
 #[cfg(target_os = "linux")]
@@ -42,6 +42,7 @@ pub mod offline;
 mod operate;
 #[cfg(target_os = "linux")]
 mod packet_delay;
+mod port;
 #[cfg(target_os = "linux")]
 mod required_roots;
 #[cfg(target_os = "linux")]
@@ -65,6 +66,7 @@ pub use image::{build_root, private_key_file};
 pub use lab::Lab;
 #[cfg(target_os = "linux")]
 pub use packet_delay::delay_packets;
+pub use port::free_port;
 #[cfg(target_os = "linux")]
 pub use required_roots::systems_of_tests;
 #[cfg(target_os = "linux")]
