@@ -4,7 +4,6 @@
 //! reads and checks them. `refusals` and `warnings` have the codes that belong to no single block.
 
 pub(crate) mod accepted_warnings;
-pub mod cluster_token;
 pub(crate) mod declare;
 pub mod distribution_wording;
 pub mod field;
@@ -15,6 +14,7 @@ pub(crate) mod refusals;
 pub(crate) mod restart_impact;
 pub mod schema;
 pub mod ssh_settings;
+pub mod token_attribute;
 pub(crate) mod warnings;
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS, TLS};
 use crate::config::schema::member::SCHEDULED;
 use crate::config::ssh_settings::PresentedHostKeys;
+use crate::core::membership::cluster_token::ClusterTokenBuf;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
 use crate::core::topology::{AdvertisedClientUrlKind, raft_timing};
 use crate::etcd::layout::choose_default_data_dir;
@@ -82,7 +83,7 @@ impl ImportedCluster {
 pub(crate) struct ImportedMember {
     /// The host keys of the member's server and of its bastion, as `etcd_server` pins them.
     ssh_host_keys: PresentedHostKeys,
-    cluster_token: Option<String>,
+    cluster_token: Option<ClusterTokenBuf>,
     /// The Terraform object that owns the member.
     pub owning_terraform_object: Option<TerraformObjectId>,
     pub config_file_contents: Option<String>,
@@ -239,7 +240,7 @@ async fn read_provider_made_cluster(
         Ok(ImportedMember {
             replaced_tokens,
             ssh_host_keys: PresentedHostKeys::from_host_with_machine_revision(&host).await?,
-            cluster_token: text("token"),
+            cluster_token: text("token").map(Into::into),
             owning_terraform_object: output.value("object").and_then(object_id_for_import),
             config_file_contents: file_contents("config"),
             comma_separated_client_urls: file_contents("config")
@@ -334,9 +335,10 @@ fn merge_into_cluster_attributes(
 
 /// The one cluster token that the servers have. The error is the explanation for the user.
 fn shared_token(name: &str, members: &BTreeMap<String, ImportedMember>) -> Result<String, String> {
-    let tokens: BTreeSet<&String> = members.values().filter_map(|member| member.cluster_token.as_ref()).collect();
+    let tokens: BTreeSet<&ClusterTokenBuf> =
+        members.values().filter_map(|member| member.cluster_token.as_ref()).collect();
     match tokens.into_iter().collect::<Vec<_>>()[..] {
-        [token] => Ok(token.clone()),
+        [token] => Ok(token.to_string()),
         [] => Err(format!(
             "None of the servers {} has /etc/etcd/{name}/token, so this provider created no cluster {name:?} there. To create a new cluster, run \
              `terraform apply` without an import. To import a cluster that was created by other means, set adopted_from to the service that runs \

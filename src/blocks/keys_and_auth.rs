@@ -116,7 +116,7 @@ pub fn unrepresentable_name_refusal(name: &[u8], flaw: UnsafeTextError, advice: 
 /// cluster has no token yet, and two clusters may have one name.
 fn cluster_token_or_name_and_addresses(block: &Value) -> Option<String> {
     if let Some(token) = block.known(AUTH.cluster().token()) {
-        return Some(token.to_owned());
+        return Some(token.to_string());
     }
     let mut parts = vec![block.known(AUTH.cluster().name())?];
     for server in block.known(AUTH.cluster().servers())?.values() {

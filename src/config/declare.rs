@@ -23,7 +23,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cluster_token::ClusterTokenBuf;
+use crate::config::token_attribute::TokenAttribute;
+use crate::core::membership::cluster_token::ClusterTokenBuf;
 use crate::plugin::schema::{Attribute, AttributeKind, Type};
 use crate::plugin::value::Value;
 
@@ -47,7 +48,7 @@ macro_rules! declared {
 
 declared! {
     String => String, AttributeKind::Plain(Type::String);
-    ClusterTokenBuf => ClusterTokenBuf, AttributeKind::Plain(Type::String);
+    ClusterTokenBuf => TokenAttribute, AttributeKind::Plain(Type::String);
     bool => bool, AttributeKind::Plain(Type::Bool);
     f64 => f64, AttributeKind::Plain(Type::Number);
     i64 => i64, AttributeKind::Plain(Type::Number);

@@ -11,9 +11,11 @@
 //! * [`maintenance`], [`leadership`]: defragmentation, reboots, snapshots, and which member should lead.
 //! * [`health`], [`member_list`], [`member_state`]: the health of a cluster and of each member.
 //! * [`data`], [`peers`], [`servers`], [`terraform`]: findings about each of those.
+//! * [`cluster_token`]: the value that identifies a cluster.
 //! * [`remedy`]: the advice that resolves refusals.
 
 pub mod bootstrap;
+pub mod cluster_token;
 pub mod data;
 pub mod health;
 pub mod k3s;

@@ -20,6 +20,7 @@ pub use user_option_checks::{OptionError, check_and_convert_option, reason_if_re
 pub use user_options_from_file::{option_as_flag_value, user_options_in_config_file};
 
 use super::version::{MinorVersion, Version};
+use crate::core::membership::cluster_token::ClusterTokenBuf;
 use crate::host::ShellFragment;
 
 /// The shell functions `config_read KEY FILE`, `config_value KEY FILE`, `read_data_dir ETC` and `locate_data CLUSTER`,
@@ -76,7 +77,7 @@ pub struct MemberConfig {
     pub initial_cluster: String,
     /// Whether the member bootstraps a new cluster or belongs to an existing one.
     pub initial_cluster_state: InitialClusterState,
-    pub initial_cluster_token: String,
+    pub initial_cluster_token: ClusterTokenBuf,
     /// The TLS files for peer connections; `None` for plain text.
     pub peer_tls: Option<PeerTlsFiles>,
     /// The TLS files for client connections; `None` for plain text.

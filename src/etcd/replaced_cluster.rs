@@ -10,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::layout::Layout;
 use super::leader_timer::HEAR_FUNCTION;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::topology::{ClusterName, Domain, Topology};
 use crate::host::sandbox::{Sandbox, WritablePaths};
 use crate::host::unit_file_builder::{MANAGED_BY_TERRAFORM_HEADER, RestartPolicy, StartedWhen, Unit, unit_path};
@@ -23,7 +24,7 @@ pub struct TokenDigest(String);
 
 impl TokenDigest {
     /// `watch.sh` computes the same.
-    pub fn new(cluster: &str, token: &str) -> Self {
+    pub fn new(cluster: &str, token: &ClusterToken) -> Self {
         Self(HEXLOWER.encode(&Sha256::digest(format!("{cluster}\n{token}\n"))[..DIGEST_BYTES]))
     }
 
@@ -103,8 +104,8 @@ mod tests {
     #[test]
     fn a_name_tells_its_digest_and_no_other_name_does() {
         let domain = Domain::parse("main.etcd.internal").unwrap();
-        let digest = TokenDigest::new("main", "t");
-        assert_ne!(digest, TokenDigest::new("other", "t"));
+        let digest = TokenDigest::new("main", ClusterToken::new("t"));
+        assert_ne!(digest, TokenDigest::new("other", ClusterToken::new("t")));
         assert_eq!(TokenDigest::from_dns_name(&digest.dns_name(&domain)), Some(digest));
         for name in ["replaces.main.etcd.internal", "a1.main.etcd.internal", "replaces.00.etcd.internal"] {
             assert_eq!(TokenDigest::from_dns_name(name), None, "{name}");

@@ -1,6 +1,7 @@
 //! Restores a member's data from a snapshot, on the member's server.
 
 use super::version::{MinorVersion, Version};
+use crate::core::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use crate::core::topology::ClusterName;
 use crate::host::{PRIVILEGE_FUNCTIONS, ScriptOutput, ShellFragment};
 
@@ -11,8 +12,8 @@ pub const RESTORED_CLUSTER_TOKEN_FUNCTIONS: ShellFragment =
 
 /// The token of the cluster that a member's data was restored for, as `tell_made_for` reports it.
 #[must_use]
-pub fn cluster_token_of_restored_data(output: &ScriptOutput) -> Option<&str> {
-    output.value("restored")
+pub fn cluster_token_of_restored_data(output: &ScriptOutput) -> Option<&ClusterToken> {
+    output.value("restored").map(ClusterToken::new)
 }
 
 /// Describes the snapshot that a member starts from: the contents of the file `restore`, which is written with the
@@ -20,7 +21,7 @@ pub fn cluster_token_of_restored_data(output: &ScriptOutput) -> Option<&str> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestoreInstructions {
     /// The token of the cluster that is bootstrapped from the snapshot.
-    pub new_cluster_token: String,
+    pub new_cluster_token: ClusterTokenBuf,
     /// The path of the snapshot on the server.
     pub snapshot_path: String,
     /// The amount that the restore adds to the snapshot's revision.
@@ -66,7 +67,7 @@ impl RestoreInstructions {
     pub fn parse(value_of: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let number = |key| value_of(key).and_then(|text| text.parse().ok());
         Some(Self {
-            new_cluster_token: value_of("token")?,
+            new_cluster_token: value_of("token")?.into(),
             snapshot_path: value_of("snapshot")?,
             bump_revision: number("bump"),
             min_etcd_minor_version: number("minor"),

@@ -29,6 +29,7 @@ mod stale_alarms;
 mod unknown_voters;
 pub(crate) mod versions;
 
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::topology::Topology;
 use crate::etcd::layout::Layout;
 use crate::etcd::version::Version;
@@ -50,6 +51,6 @@ pub(crate) struct DecodedMember {
 
 /// Returns the key that identifies a member within this process, whichever Terraform object owns it: its cluster's
 /// token and its server's name.
-pub(crate) fn member_key_in_process(token: &str, server: &str) -> String {
+pub(crate) fn member_key_in_process(token: &ClusterToken, server: &str) -> String {
     format!("member {token}/{server}")
 }

@@ -1,5 +1,7 @@
 //! Observes and changes k3s on one server.
 
+use crate::core::membership::cluster_token::ClusterToken;
+
 pub(crate) mod apply_context;
 pub(crate) mod binary;
 mod compatibility;
@@ -18,6 +20,6 @@ pub(crate) mod removal;
 mod steps;
 
 /// Returns the key that identifies a k3s server within this process, whichever Terraform object owns it.
-pub(crate) fn k3s_server_key_in_process(id: &str, server: &str) -> String {
+pub(crate) fn k3s_server_key_in_process(id: &ClusterToken, server: &str) -> String {
     format!("k3s {id}/{server}")
 }

@@ -100,7 +100,7 @@ pub(super) async fn read_foreign_cluster(
     let token = format!("adopted-{cluster_id:x}");
     for (server, observation) in &observations {
         if let Some(other_token) =
-            observation.service.cluster_token.as_ref().filter(|other_token| **other_token != token)
+            observation.service.cluster_token.as_ref().filter(|other_token| other_token.as_str() != token)
         {
             return Err(cluster_error(format!(
                 "Server {server} belongs to a cluster of the same name with the token {other_token:?}. Give this cluster a different name."

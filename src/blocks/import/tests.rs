@@ -1,13 +1,14 @@
 use super::*;
+use crate::core::membership::cluster_token::ClusterToken;
 
-fn imported_member(token: Option<&str>, peer_url: &str) -> ImportedMember {
+fn imported_member(token: Option<&ClusterToken>, peer_url: &str) -> ImportedMember {
     ImportedMember {
         ssh_host_keys: PresentedHostKeys {
             machine_revision: None,
             server_key: "ssh-ed25519 AAAA".into(),
             bastion_key: Some("bastion ssh-ed25519 BBBB".into()),
         },
-        cluster_token: token.map(str::to_owned),
+        cluster_token: token.map(ClusterToken::to_owned),
         config_file_contents: Some(format!(
             "initial-advertise-peer-urls: \"{peer_url}\"\nheartbeat-interval: 150\nelection-timeout: 1500\n"
         )),
@@ -22,10 +23,10 @@ fn servers(names: &[&str]) -> Value {
 
 #[test]
 fn the_cluster_is_built_from_what_its_servers_report() {
-    let mut a1 = imported_member(Some("t"), "https://a1.corp.example:2380");
+    let mut a1 = imported_member(Some(ClusterToken::new("t")), "https://a1.corp.example:2380");
     a1.ca_pems = BTreeMap::from([("peer-ca", "PEER".to_owned()), ("client-ca", "CLIENT".to_owned())]);
     // b1 joined later: it has no bootstrap configuration.
-    let b1 = imported_member(Some("t"), "https://b1.corp.example:2380");
+    let b1 = imported_member(Some(ClusterToken::new("t")), "https://b1.corp.example:2380");
     a1.bootstrap_config_file_contents =
         Some("initial-cluster: \"a2=https://a2.corp.example:2380,a1=https://a1.corp.example:2380\"\n".into());
     let members = BTreeMap::from([("a1".to_owned(), a1), ("b1".to_owned(), b1)]);
@@ -49,9 +50,14 @@ fn servers_that_do_not_form_one_cluster_are_refused_with_a_reason() {
     let url = "https://a1.main.etcd.internal:2380";
     let none = said([("a1", imported_member(None, url)), ("b1", imported_member(None, url))]);
     assert!(none.contains("created no cluster \"main\" there"), "{none}");
-    let two = said([("a1", imported_member(Some("t"), url)), ("b1", imported_member(Some("u"), url))]);
+    let two = said([
+        ("a1", imported_member(Some(ClusterToken::new("t")), url)),
+        ("b1", imported_member(Some(ClusterToken::new("u")), url)),
+    ]);
     assert!(two.contains("a1 has t, b1 has u"), "{two}");
-    let literal =
-        said([("a1", imported_member(Some("t"), "https://10.0.0.11:2380")), ("b1", ImportedMember::default())]);
+    let literal = said([
+        ("a1", imported_member(Some(ClusterToken::new("t")), "https://10.0.0.11:2380")),
+        ("b1", ImportedMember::default()),
+    ]);
     assert!(literal.contains("has the peer URL \"https://10.0.0.11:2380\""), "{literal}");
 }

@@ -6,9 +6,9 @@ use std::fmt;
 
 use super::{ABSENT_REVISION, AccessError, TargetCluster, is_owned_by_newer_terraform_object};
 use crate::blocks::ownership::terraform_objects::{self, ObjectPlan, ProvisionalOwnerGuard};
-use crate::config::cluster_token::ClusterToken;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::model::random::random_object_id;
+use crate::core::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use crate::core::membership::terraform::object_id::{TerraformObjectId, is_superseded_by_newer_object};
 use crate::etcd::api::keys::LATEST_REVISION;
 use crate::etcd::api::{ApiError, MemberApi};
@@ -32,7 +32,7 @@ pub fn record_directory(kind: &str, block: &Value) -> String {
 pub struct KeyOrAuthEntity {
     pub(super) kind: String,
     name: String,
-    cluster_token: Option<String>,
+    cluster_token: Option<ClusterTokenBuf>,
     /// The revision of the snapshot that the cluster was restored from. `None` if it was not restored.
     restored_snapshot_revision: Option<i64>,
     key_in_process: String,
@@ -103,7 +103,7 @@ impl KeyOrAuthEntity {
             .and_then(|newest_objects| newest_objects.has_newer_owner(&self.key_in_process, own_id));
         // Both calls record the plan.
         let moved_in_process = connections
-            .cluster_session(ClusterToken::new(token))
+            .cluster_session(token)
             .shared_plan_info
             .record_rbac_plan_and_detect_recreate(&self.key_in_process, is_delete);
         let moved_across_processes = run_notes::append_note_and_find_opposite_plan(

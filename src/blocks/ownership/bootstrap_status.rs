@@ -1,13 +1,13 @@
 //! Whether a cluster was bootstrapped, for the blocks of both etcd and k3s. A cluster's state may be older than its
 //! bootstrap, since its create ends before its members start.
 
-use crate::config::cluster_token::ClusterTokenBuf;
 use crate::config::distribution_wording::Distribution;
 use crate::config::field::Field;
 use crate::config::model::bootstrap_phase::{
     PHASE_BOOTSTRAPPED, PHASE_NEEDS_NEW_PERMITS, PHASE_PERMITS_ISSUED, set_phase,
 };
 use crate::config::schema::cluster::CLUSTER;
+use crate::config::token_attribute::TokenAttribute;
 use crate::config::warnings;
 use crate::core::membership::bootstrap::phase::RefreshedBootstrapState;
 use crate::core::reconcile::cluster::ReconcileClusterOutcome;
@@ -49,7 +49,7 @@ pub fn set_applied_bootstrap_phase<S>(state: &mut Value, outcome: &ReconcileClus
 pub fn refresh_found_all_data_lost(
     connections: &Connections,
     cluster: &Value,
-    id_field: Field<ClusterTokenBuf>,
+    id_field: Field<TokenAttribute>,
 ) -> bool {
     let session = cluster.known(id_field).map(|token| connections.cluster_session(token));
     session.is_some_and(|session| session.cluster_observations.bootstrapped_cluster_lost_all_data())
@@ -60,7 +60,7 @@ pub fn refresh_found_all_data_lost(
 pub fn bootstrapped_per_state_or_refresh(
     connections: &Connections,
     prior: &Value,
-    id_field: Field<ClusterTokenBuf>,
+    id_field: Field<TokenAttribute>,
 ) -> Option<bool> {
     bootstrapped_per_state(prior)
         .or_else(|| connections.cluster_session(prior.known(id_field)?).cluster_observations.is_bootstrapped())

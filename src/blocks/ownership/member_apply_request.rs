@@ -3,9 +3,9 @@
 use std::future::Future;
 
 use super::terraform_objects::ProvisionalOwnerGuard;
-use crate::config::cluster_token::ClusterToken;
 use crate::config::model::cluster::unwritten_server_warning_dedup_key;
 use crate::config::model::private_state::PrivateState;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::fleet::members::ownership_claim::OwnershipClaim;
 use crate::fleet::servers::connections::Connections;
 use crate::plugin::block::{ApplyRequest, ApplyResponse};

@@ -1,13 +1,13 @@
 //! Plans that give a member another Terraform address without a `moved` block. The decision is in
 //! [`crate::core::membership::terraform::missing_moved_block`].
 
-use crate::config::cluster_token::ClusterToken;
 use crate::config::field::Field;
 use crate::config::model::server::has_another_instance_id;
 use crate::config::refusals;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::server::SERVER;
 use crate::config::warnings;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::servers::machine_replacement::MachinePlan;
 use crate::core::membership::terraform::missing_moved_block::{MemberObjectPlan, MissingMovedBlock};
 use crate::core::reconcile::cluster_session::ClusterSession;
@@ -61,7 +61,7 @@ pub(super) fn record_and_check_member_plan(
     plan: MemberObjectPlan,
 ) -> Option<Diagnostic> {
     let token_in_state = connections.cluster_session(token).member_plans.token_before_recovery();
-    let session = connections.cluster_session(token_in_state.as_deref().map_or(token, ClusterToken::new));
+    let session = connections.cluster_session(token_in_state.as_deref().unwrap_or(token));
     let finding = session.member_plans.record_and_check(server, plan)?;
     // An apply plans creates and deposed objects again, without the calls that show which addresses stay.
     if !RunPhase::of_cluster(&session).shows_member_plan() {

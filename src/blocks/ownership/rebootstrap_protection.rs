@@ -6,14 +6,15 @@ use super::bootstrap_status::{
     with_known_bootstrap_phase,
 };
 use super::terraform_objects::{ObjectPlan, refuse_if_at_two_terraform_addresses};
-use crate::config::cluster_token::ClusterTokenBuf;
 use crate::config::field::Field;
 use crate::config::model::private_state::PrivateState;
 use crate::config::refusals;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::K3S_CLUSTER;
 use crate::config::schema::server::SERVER;
+use crate::config::token_attribute::TokenAttribute;
 use crate::core::membership::bootstrap::accidental_rebootstrap::PlannedCluster;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::fleet::run_notes::{self, RunNoteEvent, RunNoteSubject};
 use crate::fleet::servers::connections::Connections;
 use crate::fleet::terraform_command;
@@ -55,7 +56,7 @@ pub struct ClusterResourceTypes {
     /// The resource type of the cluster's members.
     pub member_resource_type: &'static str,
     /// The attribute that identifies a cluster: its token or ID.
-    pub token_or_id_attribute: Field<ClusterTokenBuf>,
+    pub token_or_id_attribute: Field<TokenAttribute>,
 }
 
 pub const ETCD_RESOURCE_TYPES: ClusterResourceTypes = ClusterResourceTypes {
@@ -173,7 +174,7 @@ fn refuse_cluster_at_two_addresses(
     )
 }
 
-fn cluster_token(types: ClusterResourceTypes, block: &Value) -> &str {
+fn cluster_token(types: ClusterResourceTypes, block: &Value) -> &ClusterToken {
     block.known(types.token_or_id_attribute).unwrap_or_default()
 }
 

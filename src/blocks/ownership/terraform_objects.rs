@@ -4,12 +4,12 @@
 use futures::future::BoxFuture;
 
 use super::missing_moved_block;
-use crate::config::cluster_token::ClusterToken;
-use crate::config::cluster_token::ClusterTokenBuf;
 use crate::config::field::Field;
 use crate::config::model::private_state::{PrivateFlag, PrivateState};
 use crate::config::refusals;
 use crate::config::schema::member::MEMBER;
+use crate::config::token_attribute::TokenAttribute;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::leaving::PlannedClusterOutcome;
 use crate::core::membership::terraform::missing_moved_block::MemberObjectPlan;
 use crate::core::membership::terraform::object_id::TerraformObjectId;
@@ -34,9 +34,9 @@ pub struct MemberResourceType {
     /// The name of the resource type.
     pub type_name: &'static str,
     /// The attribute within the resource's `cluster` that identifies the cluster: its token or ID.
-    pub cluster_token_or_id_attribute: Field<ClusterTokenBuf>,
+    pub cluster_token_or_id_attribute: Field<TokenAttribute>,
     /// Returns the key that identifies a member within this process, from its cluster's token and its server.
-    pub make_key_in_process: fn(&str, &str) -> String,
+    pub make_key_in_process: fn(&ClusterToken, &str) -> String,
     /// Returns whether the refresh of this state found that another Terraform object owns the member.
     pub has_other_owner: fn(&Value) -> bool,
     /// Returns the refusal that a destroy would get for unreachable servers, from the state of any member.

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::config::cluster_token::ClusterToken;
 use crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::leadership::LeaderPreference;
 use crate::core::topology::{
     ClusterName, Domain, PeerAddressError, Scheme, Server, Topology, TopologyError, raft_timing,

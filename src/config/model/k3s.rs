@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use crate::config::cluster_token::ClusterToken;
 use crate::config::declare::object;
 use crate::config::model::cluster::{self, ClusterModel};
 use crate::config::model::server;
@@ -11,6 +10,7 @@ use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::k3s::{DATASTORE, K3S_CLUSTER};
 pub use crate::config::schema::k3s::{DEFAULT_VIRTUAL_ADDRESS_POOL, ExternalDatastoreModel, K3sClusterModel};
 use crate::config::schema::server::SERVER;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::topology::{K3sAddressTranslation, Server, ServerName, Topology, VirtualAddressPool};
 use crate::plugin::diagnostics::{Diagnostic, Diagnostics};
 use crate::plugin::path::Path;

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::checks;
 use super::server::ServerModel;
-use crate::config::cluster_token::ClusterTokenBuf;
 use crate::config::declare::{AttributeRustType, attributes};
 use crate::config::schema::durations::MEMBER_CERT_LIFETIME_RANGE;
 use crate::config::schema::timeouts::{self, TIMEOUTS, Timeouts};
+use crate::core::membership::cluster_token::ClusterTokenBuf;
 use crate::core::membership::preflight::CHECKS;
 use crate::core::topology::{AdvertisedClientUrlKind, Domain, IpOrDnsName};
 use crate::plugin::diagnostics::Diagnostic;

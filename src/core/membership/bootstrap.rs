@@ -13,6 +13,7 @@ pub use refusal::BootstrapRefusal;
 pub(super) use refusal::port_in_use_message;
 
 use super::quorum;
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 
 /// The observed state of one server of a cluster that is to be bootstrapped, before any change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +38,7 @@ impl ObservedServer {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterFilesOnServer {
     /// The cluster token that is stored on the server, by an earlier run or by another cluster of this name.
-    pub cluster_token: Option<String>,
+    pub cluster_token: Option<ClusterTokenBuf>,
     /// Whether the token file exists, but is empty or truncated.
     pub token_file_is_damaged: bool,
     /// Whether the server has a bootstrap permit that was not used yet.
@@ -67,7 +68,7 @@ pub enum BootstrapDecision {
 }
 
 /// Decides whether a new cluster may be bootstrapped. Permits go to all servers or to none.
-pub fn decide_bootstrap(token: &str, servers: &BTreeMap<String, ObservedServer>) -> BootstrapDecision {
+pub fn decide_bootstrap(token: &ClusterToken, servers: &BTreeMap<String, ObservedServer>) -> BootstrapDecision {
     let mut refusals: BTreeMap<String, Vec<BootstrapRefusal>> = BTreeMap::new();
     for (name, observation) in servers {
         let reasons = match observation {
@@ -99,7 +100,7 @@ pub(crate) enum PeerPorts {
 /// Permits are issued again only while no server holds data. They are valid for exactly the servers and peer ports that
 /// they were issued for: members that start with different ones would form different clusters.
 pub(crate) fn decide_resumed_bootstrap(
-    token: &str,
+    token: &ClusterToken,
     initial_members: &BTreeSet<String>,
     servers: &BTreeMap<String, ObservedServer>,
     removed: &BTreeMap<String, ObservedServer>,
@@ -142,7 +143,7 @@ pub(crate) fn decide_resumed_bootstrap(
 
 /// Decides on a bootstrap whose desired servers or peer ports differ from those that the permits were issued for.
 fn decide_bootstrap_with_changed_peers(
-    token: &str,
+    token: &ClusterToken,
     initial_members: &BTreeSet<String>,
     servers: &BTreeMap<String, ObservedServer>,
     removed: &BTreeMap<String, ObservedServer>,
@@ -193,7 +194,7 @@ pub(crate) fn initial_quorum_has_data<'a>(
 
 /// Whether a server has the marker that the cluster with this token was bootstrapped. Such a cluster is never
 /// bootstrapped again, whatever has become of its data.
-fn has_bootstrapped_marker_for(observation: &ObservedServer, token: &str) -> bool {
+fn has_bootstrapped_marker_for(observation: &ObservedServer, token: &ClusterToken) -> bool {
     let ObservedServer::Reachable(files) = observation else {
         return false;
     };
@@ -203,7 +204,7 @@ fn has_bootstrapped_marker_for(observation: &ObservedServer, token: &str) -> boo
 /// Whether the servers show that the cluster was bootstrapped; `None` if that depends on servers that could not be
 /// observed.
 pub fn is_bootstrapped(
-    token: &str,
+    token: &ClusterToken,
     initial_members: &BTreeSet<String>,
     servers: &BTreeMap<String, ObservedServer>,
 ) -> Option<bool> {
@@ -220,7 +221,7 @@ pub fn is_bootstrapped(
 /// Whether the servers hold the data of a quorum of the initial members that their own files list. This detects a
 /// bootstrap by an earlier run, with initial members that the state does not know.
 fn quorum_of_own_initial_list_has_data<'a>(
-    token: &str,
+    token: &ClusterToken,
     servers: impl Iterator<Item = (&'a String, &'a ObservedServer)>,
 ) -> bool {
     let initial_lists = servers.filter_map(|(name, observation)| {
@@ -236,7 +237,7 @@ fn quorum_of_own_initial_list_has_data<'a>(
     })
 }
 
-fn refusals_for_server(token: &str, files: &ClusterFilesOnServer) -> Vec<BootstrapRefusal> {
+fn refusals_for_server(token: &ClusterToken, files: &ClusterFilesOnServer) -> Vec<BootstrapRefusal> {
     let mut reasons = Vec::from_iter(files.unmounted_mount_point.clone().map(BootstrapRefusal::DataDiskUnmounted));
     // A token without data is what an interrupted run leaves behind, and harmless; with data it is a cluster.
     match (&files.cluster_token, &files.member_data_dir) {

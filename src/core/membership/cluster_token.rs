@@ -1,20 +1,18 @@
 //! A cluster's token, or the ID of a k3s cluster. Two clusters may have one name, but never one token, so the token has a
 //! type of its own: what belongs to a token can't be looked up by a name.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::ops::Deref;
 
 use ref_cast::RefCast;
 
-use crate::plugin::selector::{AssignableTo, ReadableFieldType};
-use crate::plugin::value::Value;
-
-#[derive(Debug, PartialEq, Eq, RefCast)]
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash, RefCast)]
 #[repr(transparent)]
 pub struct ClusterToken(str);
 
-/// The owned form of a [`ClusterToken`], as models have it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+/// The owned form of a [`ClusterToken`].
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct ClusterTokenBuf(String);
 
 impl ClusterToken {
@@ -25,10 +23,18 @@ impl ClusterToken {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+}
 
-    /// Shadows `ToOwned`, which would only copy the reference.
-    pub fn to_owned(&self) -> String {
-        self.0.to_owned()
+impl ToOwned for ClusterToken {
+    type Owned = ClusterTokenBuf;
+    fn to_owned(&self) -> ClusterTokenBuf {
+        self.0.into()
+    }
+}
+
+impl Borrow<ClusterToken> for ClusterTokenBuf {
+    fn borrow(&self) -> &ClusterToken {
+        self
     }
 }
 
@@ -52,30 +58,50 @@ impl Deref for ClusterTokenBuf {
     }
 }
 
-impl AsRef<str> for ClusterToken {
-    fn as_ref(&self) -> &str {
-        &self.0
-    }
-}
-
 impl From<&str> for ClusterTokenBuf {
     fn from(token: &str) -> Self {
         Self(token.to_owned())
     }
 }
 
-impl fmt::Display for ClusterToken {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(formatter)
+impl From<String> for ClusterTokenBuf {
+    fn from(token: String) -> Self {
+        Self(token)
     }
 }
 
-impl ReadableFieldType for ClusterTokenBuf {
-    type Known<'a> = &'a ClusterToken;
-    fn read(value: &Value) -> Option<&ClusterToken> {
-        value.as_str().map(ClusterToken::new)
+impl PartialEq<ClusterToken> for ClusterTokenBuf {
+    fn eq(&self, other: &ClusterToken) -> bool {
+        **self == *other
     }
 }
 
-impl AssignableTo<ClusterTokenBuf> for &str {}
-impl AssignableTo<ClusterTokenBuf> for String {}
+impl PartialEq<&ClusterToken> for ClusterTokenBuf {
+    fn eq(&self, other: &&ClusterToken) -> bool {
+        self == *other
+    }
+}
+
+macro_rules! written_as_text {
+    ($($token:ty),+) => {$(
+        impl AsRef<str> for $token {
+            fn as_ref(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl fmt::Display for $token {
+            fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Display::fmt(&self.0, formatter)
+            }
+        }
+
+        impl fmt::Debug for $token {
+            fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Debug::fmt(&self.0, formatter)
+            }
+        }
+    )+};
+}
+
+written_as_text!(ClusterToken, ClusterTokenBuf);

@@ -32,13 +32,14 @@ pub use run_memory::MemberRunMemory;
 pub use step::{Operation, StartMode, Step};
 
 use super::{may_take_one_voter_offline, quorum};
+use crate::membership::cluster_token::ClusterTokenBuf;
 use join_and_restart_order::PriorAndPlannedClusterSize;
 use restart::next_restart_step;
 pub(super) use restart::step_before_restart;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DesiredMember {
-    pub cluster_token: String,
+    pub cluster_token: ClusterTokenBuf,
     pub initial_member_count: usize,
     /// Whether this member is one of those that bootstrap the cluster.
     pub is_initial_member: bool,
@@ -109,7 +110,7 @@ fn next_step_ignoring_nested_mount(
     memory: &MemberRunMemory,
     desired: &DesiredMember,
 ) -> Step {
-    let has_our_token = observed.cluster_token.as_deref() == Some(desired.cluster_token.as_str());
+    let has_our_token = observed.cluster_token.as_deref() == Some(&desired.cluster_token);
     if let Some(token) = &observed.cluster_token
         && !has_our_token
         && !observed.was_never_installed

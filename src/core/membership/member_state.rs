@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::data::damage::DataDamage;
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberState {
@@ -16,7 +17,7 @@ pub enum MemberState {
     CannotStart(StartFailure),
     NoData,
     /// The member's server has this token, of another cluster with the same name.
-    BelongsToOtherCluster(String),
+    BelongsToOtherCluster(ClusterTokenBuf),
     Unreachable,
 }
 
@@ -39,7 +40,7 @@ pub enum StartFailure {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberObservation {
     /// The cluster token that is stored on the server.
-    pub cluster_token: Option<String>,
+    pub cluster_token: Option<ClusterTokenBuf>,
     pub has_data: bool,
     pub is_running: bool,
     pub has_leader: bool,
@@ -50,15 +51,15 @@ pub struct MemberObservation {
 impl MemberObservation {
     /// Whether the server has no member of the cluster with this token yet, as on a new machine. A kept volume has data
     /// without the token.
-    pub fn has_yet_to_join(&self, token: &str) -> bool {
+    pub fn has_yet_to_join(&self, token: &ClusterToken) -> bool {
         !self.has_data || self.cluster_token.as_deref() != Some(token)
     }
 
     /// Classifies the member. `tokens` are those of its cluster. A server without a token does not count as another
     /// cluster's, since a power failure can empty that file.
-    pub fn member_state(&self, tokens: &[&str]) -> MemberState {
+    pub fn member_state(&self, tokens: &[&ClusterToken]) -> MemberState {
         match (&self.cluster_token, &self.start_failure) {
-            (Some(token), _) if !tokens.contains(&token.as_str()) => MemberState::BelongsToOtherCluster(token.clone()),
+            (Some(token), _) if !tokens.contains(&&**token) => MemberState::BelongsToOtherCluster(token.clone()),
             _ if self.has_leader => MemberState::RunningWithLeader,
             (_, Some(cause @ StartFailure::DataDiskUnmounted(_))) => MemberState::CannotStart(cause.clone()),
             _ if !self.has_data => MemberState::NoData,
@@ -139,31 +140,36 @@ mod tests {
     use super::*;
 
     fn state_of_stopped_member(
-        token: Option<&str>,
+        token: Option<&ClusterToken>,
         has_data: bool,
         start_failure: Option<StartFailure>,
     ) -> MemberState {
         let member_observation = MemberObservation {
-            cluster_token: token.map(str::to_owned),
+            cluster_token: token.map(ClusterToken::to_owned),
             has_data,
             start_failure,
             ..MemberObservation::default()
         };
-        member_observation.member_state(&["t"])
+        member_observation.member_state(&[ClusterToken::new("t")])
     }
 
     #[test]
     fn only_damaged_files_cost_a_member_with_data_its_vote() {
-        let votes = |failure| state_of_stopped_member(Some("t"), true, failure).has_data_to_vote_with();
+        let votes =
+            |failure| state_of_stopped_member(Some(ClusterToken::new("t")), true, failure).has_data_to_vote_with();
         assert!(votes(None) && votes(Some(StartFailure::DiskFull)) && votes(Some(StartFailure::KilledBySignal(9))));
         assert!(votes(Some(StartFailure::DataDamaged(DataDamage::InconsistentWithPeers))));
         assert!(!votes(Some(StartFailure::DataDamaged(DataDamage::CorruptFiles))));
         assert!(
-            state_of_stopped_member(Some("t"), false, Some(StartFailure::DataDiskUnmounted("/data".into())))
-                .has_data_to_vote_with()
+            state_of_stopped_member(
+                Some(ClusterToken::new("t")),
+                false,
+                Some(StartFailure::DataDiskUnmounted("/data".into()))
+            )
+            .has_data_to_vote_with()
         );
         assert_eq!(
-            state_of_stopped_member(Some("t"), false, Some(StartFailure::ExitsForUnknownReason)),
+            state_of_stopped_member(Some(ClusterToken::new("t")), false, Some(StartFailure::ExitsForUnknownReason)),
             MemberState::NoData
         );
     }
@@ -171,7 +177,7 @@ mod tests {
     #[test]
     fn only_a_different_token_marks_a_server_of_another_cluster() {
         assert_eq!(state_of_stopped_member(None, true, None), MemberState::Stopped);
-        let other = state_of_stopped_member(Some("u"), true, None);
+        let other = state_of_stopped_member(Some(ClusterToken::new("u")), true, None);
         let among = |second| {
             ServersWithOtherClusterToken::from_member_states(
                 &[("a".to_owned(), other.clone()), ("b".to_owned(), second)].into(),
@@ -187,12 +193,13 @@ mod tests {
 
     #[test]
     fn only_a_server_with_the_clusters_token_and_data_has_joined() {
-        let has_yet_to_join = |token: Option<&str>, has_data| {
-            let cluster_token = token.map(str::to_owned);
-            MemberObservation { cluster_token, has_data, ..MemberObservation::default() }.has_yet_to_join("ours")
+        let has_yet_to_join = |token: Option<&ClusterToken>, has_data| {
+            let cluster_token = token.map(ClusterToken::to_owned);
+            MemberObservation { cluster_token, has_data, ..MemberObservation::default() }
+                .has_yet_to_join(ClusterToken::new("ours"))
         };
-        assert!(has_yet_to_join(None, false) && has_yet_to_join(Some("ours"), false));
-        assert!(has_yet_to_join(None, true) && has_yet_to_join(Some("other"), true));
-        assert!(!has_yet_to_join(Some("ours"), true));
+        assert!(has_yet_to_join(None, false) && has_yet_to_join(Some(ClusterToken::new("ours")), false));
+        assert!(has_yet_to_join(None, true) && has_yet_to_join(Some(ClusterToken::new("other")), true));
+        assert!(!has_yet_to_join(Some(ClusterToken::new("ours")), true));
     }
 }

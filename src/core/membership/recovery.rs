@@ -17,6 +17,7 @@ use super::data::loss_advice::RESTORED_MACHINES_ADVICE;
 use super::member_state::{MemberObservation, MemberState, StartFailure};
 use super::quorum;
 use super::remedy::Remedy;
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use voters_without_leader::MembersOwnVoterReport;
 
 /// The amount by which a recovery or a rollback raises the new cluster's revision. The revision is marked as compacted,
@@ -62,9 +63,9 @@ pub struct ServerStateForRecovery {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryRequest {
     /// The token of the cluster that lost its quorum.
-    pub old_token: String,
+    pub old_token: ClusterTokenBuf,
     /// The token of the cluster that the recovery creates.
-    pub new_token: String,
+    pub new_token: ClusterTokenBuf,
     /// The server from whose data the cluster is recovered.
     pub survivor: String,
     /// The servers that the user declares permanently lost.
@@ -106,7 +107,7 @@ pub enum RecoveryRefusal {
     #[strum(serialize = "recovery-survivor-cannot-start")]
     SurvivorCannotStart(StartFailure),
     #[strum(serialize = "recovery-other-cluster")]
-    BelongsToOtherCluster(Option<String>),
+    BelongsToOtherCluster(Option<ClusterTokenBuf>),
     /// The reachable servers still hold the data of a quorum, so the cluster can be repaired without a recovery.
     #[strum(serialize = "recovery-quorum-remains")]
     QuorumStillHasData {
@@ -257,7 +258,7 @@ impl fmt::Display for RecoveryRefusal {
 pub(super) fn check_member_may_be_stopped<'a>(
     observation: &'a ObservedServer,
     is_lost: bool,
-    tokens: [&str; 2],
+    tokens: [&ClusterToken; 2],
 ) -> Result<Option<&'a ServerStateForRecovery>, RecoveryRefusal> {
     let server = match observation {
         ObservedServer::Unreachable(_) if is_lost => return Ok(None),
@@ -361,7 +362,7 @@ fn check_servers(
     servers: &BTreeMap<String, ObservedServer>,
     refuse: &mut impl FnMut(&String, RecoveryRefusal),
 ) -> OldMembers {
-    let tokens = [request.old_token.as_str(), request.new_token.as_str()];
+    let tokens = [&*request.old_token, &*request.new_token];
     let mut member_states = BTreeMap::new();
     let mut reports = BTreeMap::new();
     for (name, observation) in servers {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster_change_turn::TimedOutWaitingForTurn;
+use crate::membership::cluster_token::ClusterTokenBuf;
 
 /// Observes the servers that Terraform's state lists for a cluster, and removes the cluster's files from them.
 pub trait CleanupBackend: Sync {
@@ -67,7 +68,7 @@ pub struct CleanupReport {
     pub blocking_member_data_dir: Option<String>,
     /// The token of another cluster with the same name that is on the server. The cleanup did not touch that cluster's
     /// files.
-    pub other_cluster_token: Option<String>,
+    pub other_cluster_token: Option<ClusterTokenBuf>,
     /// The name of another server's member, if the files on this server belong to that member. The cleanup did not
     /// touch them.
     pub other_servers_member_name: Option<String>,

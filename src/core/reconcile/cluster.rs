@@ -14,6 +14,7 @@ use super::backend_traits::{Cause, EtcdAdmin};
 use super::cleanup::{CleanupBackend, CleanupOutcome, ServerFailure};
 use super::cluster_session::ClusterSession;
 use crate::membership::bootstrap::{self, ClusterFilesOnServer};
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use crate::membership::k3s;
 use crate::membership::k3s::member_addresses::OldMemberRemovalError;
 use crate::membership::peers::address_change::NewPeerAddressTest;
@@ -119,7 +120,7 @@ pub struct ObservedClusterServer {
 impl ObservedClusterServer {
     /// If the server's token is not `cluster_token`, marks the server as part of another cluster with the same name, so
     /// that its files don't count as a member of this cluster.
-    pub fn mark_as_other_cluster_unless_token_is(&mut self, cluster_token: &str) {
+    pub fn mark_as_other_cluster_unless_token_is(&mut self, cluster_token: &ClusterToken) {
         if let Some(other_token) = self.cluster_files.cluster_token.as_ref().filter(|token| *token != cluster_token) {
             self.cluster_files.has_bootstrapped_marker = false;
             self.machine.other_cluster_token = Some(other_token.clone());
@@ -164,7 +165,7 @@ pub enum ClusterKind {
 #[derive(Clone, Debug)]
 pub struct ClusterChange {
     pub kind: ClusterKind,
-    pub token: String,
+    pub token: ClusterTokenBuf,
     /// The servers that the cluster is to have, by name. Their `responding_machine` is not filled in yet.
     pub desired_servers: BTreeMap<String, ServerWithObservedMachine>,
     /// The cluster as Terraform's state records it, or `None` if the cluster is new.

@@ -50,6 +50,8 @@ use scenario::{
     any_maintenance_scenario, any_rollback_scenario, any_scenario,
 };
 
+use crate::membership::cluster_token::ClusterTokenBuf;
+
 const DEFAULT_SCENARIO_COUNT: u32 = 2000;
 
 fn random_scenario_count() -> u32 {
@@ -347,4 +349,9 @@ fn run_random_scenarios(strategy: &impl Strategy<Value = Scenario>, cases: u32) 
         }
         Err(error) => panic!("{error}"),
     }
+}
+
+/// The simulation counts its tokens.
+fn numbered_token(number: u32) -> ClusterTokenBuf {
+    number.to_string().into()
 }

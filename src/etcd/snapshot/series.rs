@@ -4,6 +4,8 @@ use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
+use crate::core::membership::cluster_token::ClusterToken;
+
 const DIGITS: usize = 8;
 /// The series below this begin with `0`.
 const FIRST_RANDOM_SERIES: u32 = 0x1000_0000;
@@ -29,9 +31,10 @@ impl Series {
 
     /// The series of a cluster that existed without one. Its state and its servers give the same.
     #[must_use]
-    pub fn of_existing_cluster(token: &str, peer_ca_pem: Option<&str>) -> Self {
+    pub fn of_existing_cluster(token: &ClusterToken, peer_ca_pem: Option<&str>) -> Self {
         let ca = peer_ca_pem.and_then(|text| pem::parse(crate::input::normalize_whitespace(text)).ok());
-        let digest = Sha256::new().chain_update(token).chain_update(ca.as_ref().map_or(&[][..], pem::Pem::contents));
+        let digest =
+            Sha256::new().chain_update(token.as_str()).chain_update(ca.as_ref().map_or(&[][..], pem::Pem::contents));
         let [a, b, c, d, ..]: [u8; 32] = digest.finalize().into();
         Self(u32::from_be_bytes([a, b, c, d]) % FIRST_RANDOM_SERIES)
     }
@@ -66,13 +69,16 @@ mod tests {
             assert!(text.len() == DIGITS && !text.starts_with('0'), "{text}");
             assert!(Series::from_random_bytes([byte; 16]).was_drawn());
         }
-        assert!(!Series::of_existing_cluster("token", None).was_drawn());
+        assert!(!Series::of_existing_cluster(ClusterToken::new("token"), None).was_drawn());
         let ca = |contents: &str| pem::encode(&pem::Pem::new("CERTIFICATE", contents));
         let of = |token, ca: Option<&str>| Series::of_existing_cluster(token, ca).to_string();
-        assert_eq!(of("token", None), "0c469e9d");
-        assert!(of("token", Some(&ca("one"))).starts_with('0'));
-        assert_ne!(of("token", Some(&ca("one"))), of("token", Some(&ca("two"))));
-        assert_eq!(of("token", Some(&ca("one"))), of("token", Some(&(ca("one").replace('\r', "") + &ca("next")))));
+        assert_eq!(of(ClusterToken::new("token"), None), "0c469e9d");
+        assert!(of(ClusterToken::new("token"), Some(&ca("one"))).starts_with('0'));
+        assert_ne!(of(ClusterToken::new("token"), Some(&ca("one"))), of(ClusterToken::new("token"), Some(&ca("two"))));
+        assert_eq!(
+            of(ClusterToken::new("token"), Some(&ca("one"))),
+            of(ClusterToken::new("token"), Some(&(ca("one").replace('\r', "") + &ca("next"))))
+        );
     }
 
     #[test]

@@ -124,7 +124,7 @@ fn parse_observation(output: &ScriptOutput) -> ObservedService {
     };
     ObservedService {
         member_observation: MemberObservation {
-            cluster_token: output.value("token").map(str::to_owned),
+            cluster_token: output.value("token").map(Into::into),
             has_data: output.value("no-data").is_none(),
             is_running: service.is_running(),
             has_leader: false,

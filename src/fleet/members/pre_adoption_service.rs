@@ -11,6 +11,7 @@ pub use etc_etcd_permissions::EtcEtcdDirPermissions;
 
 use crate::config::model::server::ServerModel;
 use crate::config::schema::server::SERVER;
+use crate::core::membership::cluster_token::ClusterTokenBuf;
 use crate::etcd::adoptable_member::{AdoptableMember, AdoptionBlocker, ProcessInvocation};
 use crate::etcd::binary_version;
 use crate::etcd::config::READ_CONFIG_FUNCTIONS;
@@ -39,7 +40,7 @@ const OBSERVE_SERVICE_SCRIPT: ShellFragment = ShellFragment::commands(
 #[derive(Clone, Debug, Default)]
 pub struct ObservedPreAdoptionService {
     /// The cluster token that this provider has written on the server, if any.
-    pub cluster_token: Option<String>,
+    pub cluster_token: Option<ClusterTokenBuf>,
     /// Whether systemd knows a service of that name.
     pub service_exists: bool,
     pub process_id: Option<String>,
@@ -109,7 +110,7 @@ fn parse_observation(output: &ScriptOutput) -> ObservedPreAdoptionService {
     let decoded = |key: &str| output.multiline_value(key).map(str::to_owned);
     let lines = |key: &str| decoded(key).map(|text| text.lines().map(str::to_owned).collect());
     ObservedPreAdoptionService {
-        cluster_token: text("token"),
+        cluster_token: text("token").map(Into::into),
         service_exists: UnitProperties::for_pre_adoption_service(output).is_loaded(),
         process_id: text("process"),
         executable_path: text("executable"),
@@ -370,7 +371,7 @@ mod tests {
                 && !ObservedPreAdoptionService::default().may_have_data_awaiting_adoption(false)
         );
         assert!(!adoptable_observation().may_have_data_awaiting_adoption(true), "a machine from the old image");
-        let cluster_token = Some("adopted-1".to_owned());
+        let cluster_token = Some("adopted-1".into());
         let adopted = ObservedPreAdoptionService { cluster_token, ..adoptable_observation() };
         assert!(!adopted.may_have_data_awaiting_adoption(false));
         assert!(

@@ -227,7 +227,7 @@ mod tests {
     fn the_run_of_a_saved_plan_reads_the_notes_of_the_plan() {
         let dir = tempfile::tempdir().unwrap();
         let plan = notes_file_in(dir.path(), 1, true);
-        let token = RunNoteSubject::ClusterWithToken("t".to_owned());
+        let token = RunNoteSubject::ClusterWithToken("t".into());
         plan.append(&RunNoteSubject::Refresh, RunNoteEvent::Done).unwrap();
         plan.append(&token, RunNoteEvent::Goes).unwrap();
         let apply = RunNotesFile { path: dir.path().join("2.plans"), ..notes_file_in(dir.path(), 2, false) };

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::access::regrouping::PlannedKeys;
 use crate::core::membership::bootstrap::accidental_rebootstrap::PlannedCluster;
+use crate::core::membership::cluster_token::ClusterTokenBuf;
 
 /// What a note records about its subject: that a plan deletes it, that a plan creates or keeps it, or that the apply
 /// has done so.
@@ -33,7 +34,7 @@ pub(crate) enum RunNoteSubject {
         resource_type: String,
         cluster: PlannedCluster,
     },
-    ClusterWithToken(String),
+    ClusterWithToken(ClusterTokenBuf),
     ClusterWithName(String),
     /// A cluster that replaces the one with this name. Terraform does not reveal which object a create replaces, so a
     /// successor is known only by its name.
@@ -46,7 +47,7 @@ pub(crate) enum RunNoteSubject {
     Stored {
         kind: String,
         #[serde(rename = "token")]
-        cluster_token: String,
+        cluster_token: ClusterTokenBuf,
         name: String,
     },
     /// A resource that an import may have put at two addresses, by its key in

@@ -9,7 +9,7 @@ pub fn parse_cleanup_report(output: &ScriptOutput) -> CleanupReport {
     CleanupReport {
         blocked_by_running_member: output.value("runs").is_some(),
         blocking_member_data_dir: output.value("holds").map(str::to_owned),
-        other_cluster_token: output.value("other").map(str::to_owned),
+        other_cluster_token: output.value("other").map(Into::into),
         other_servers_member_name: output.value("anothers").map(server_text_sanitizing::sanitize_name),
         untouched_snapshot_dir: output.value("snapshots-left").map(str::to_owned),
         preserved_data_path: output.value("kept").map(str::to_owned),

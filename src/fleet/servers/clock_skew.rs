@@ -3,9 +3,9 @@
 use std::fmt;
 
 use super::connections::Connections;
-use crate::config::cluster_token::ClusterToken;
 use crate::config::model::ca_keys::PROVIDER_CLIENT_CERT_LIFETIME;
 use crate::config::warnings;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::preflight::describe_clock_difference;
 use crate::etcd::certificates::CLOCK_SKEW_ALLOWANCE;
 use crate::host::{ClockOffset, Host};

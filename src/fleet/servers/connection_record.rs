@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::core::membership::cluster_token::ClusterTokenBuf;
 use crate::etcd::api::MemberApi;
 use crate::host::{ConnectError, Host, HostFacts};
 
@@ -29,7 +30,7 @@ pub type PendingEtcdApiConnection = AbortOnDropHandle<Option<MemberApi>>;
 #[derive(Default)]
 pub(super) struct ServerConnectionRecord {
     /// Connections that were made in advance for a member's refresh, by the cluster's token and the client port.
-    pub pending_etcd_connections: HashMap<(String, u16), PendingEtcdApiConnection>,
+    pub pending_etcd_connections: HashMap<(ClusterTokenBuf, u16), PendingEtcdApiConnection>,
     pub connected_host: Option<Host>,
     /// Whether the plan of a new server has found its SSH port open.
     pub ssh_port_is_open: bool,

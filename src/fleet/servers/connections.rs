@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 use super::cluster_shared_state::{ClusterSharedState, SharedEtcdConnection};
 use super::connection_record::ServerConnectionRecord;
 use super::revoked_in_process::RevokedInProcess;
-use crate::config::cluster_token::ClusterToken;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::ssh_settings::{HostKeysPinnedInState, SshConfig, SshConfigError};
 use crate::core::membership::bootstrap::accidental_rebootstrap::ClustersInPlan;
+use crate::core::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use crate::core::membership::k3s::cluster_wide_options::ClusterWideOptions;
 use crate::core::reconcile::call_limits::{DeadlineAndCancellation, Interrupted};
 use crate::core::reconcile::cluster_session::ClusterSession;
@@ -60,7 +60,7 @@ pub struct Connections {
     is_offline: AtomicBool,
     /// The shared state of each cluster, by its token. The plan of a new k3s cluster has no token, and uses its name
     /// and addresses.
-    shared_state_by_cluster_token: Mutex<HashMap<String, ClusterSharedState>>,
+    shared_state_by_cluster_token: Mutex<HashMap<ClusterTokenBuf, ClusterSharedState>>,
     snapshot_stores: RwLock<Stores>,
     shared_warnings: Mutex<Vec<Diagnostic>>,
     revoked_in_process: Mutex<Arc<RevokedInProcess>>,

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use super::connections::Connections;
 use super::route_choice::{changed_routes_with_stored_host_keys, rerouted_servers};
-use crate::config::cluster_token::ClusterToken;
 use crate::config::model::server::ServerModel;
 use crate::config::schema::cluster::CLUSTER;
 use crate::config::schema::member::MEMBER;
 use crate::config::schema::server::{SERVER, SshOverrides};
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::plugin::value::{Value, from_value, to_value};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -6,6 +6,7 @@ use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
 use crate::core::membership::bootstrap::ClusterFilesOnServer;
+use crate::core::membership::cluster_token::ClusterTokenBuf;
 use crate::core::membership::preflight::ServerMeasurements;
 use crate::core::membership::servers::location::MachineIdentity;
 use crate::core::membership::terraform::outdated_state::ServerTokenAndCas;
@@ -28,9 +29,9 @@ pub(crate) struct ServerObservation {
     /// Whether the adoption of the server's member has begun and is not finished.
     pub adoption_is_unfinished: bool,
     /// The token of the cluster that the server's last rollback began.
-    pub rolled_back_to: Option<String>,
+    pub rolled_back_to: Option<ClusterTokenBuf>,
     /// The token of the cluster that this rollback ended. The marker may lack it.
-    pub rolled_back_from: Option<String>,
+    pub rolled_back_from: Option<ClusterTokenBuf>,
     /// The offset of the server's clock from the provider's.
     pub clock_offset: Option<ClockOffset>,
     /// The server's processor type if its preflight listener started, or else why it did not. `None` if no listener was

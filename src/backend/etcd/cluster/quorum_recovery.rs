@@ -7,6 +7,7 @@ use futures::future::join_all;
 
 use super::server_scripts::{CREATE_CLUSTER_DIR_SCRIPT, observe};
 use super::survivor_rebuild::{self, QuorumRecoveryBackend};
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::data::unmounted_disk;
 use crate::core::membership::member_state::StartFailure;
 use crate::core::membership::recovery::{ObservedServer, RecoveryRequest, ServerStateForRecovery};
@@ -104,7 +105,7 @@ impl QuorumRecoveryBackend<'_> {
     /// dialed from the `survivor`, or else from any server that knows its peers' addresses.
     pub(super) async fn observe_servers(
         &self,
-        new_token: &str,
+        new_token: &ClusterToken,
         survivor: Option<&String>,
     ) -> BTreeMap<String, ObservedServer> {
         let observations = run_on_each_server(
@@ -146,7 +147,7 @@ impl QuorumRecoveryBackend<'_> {
         &self,
         host: &Host,
         name: &str,
-        new_token: &str,
+        new_token: &ClusterToken,
     ) -> Result<(ServerStateForRecovery, BTreeMap<String, String>), RunError> {
         let cluster = self.prior_cluster;
         let unit = &unit_name(self.topology.cluster_name());
@@ -190,7 +191,7 @@ impl QuorumRecoveryBackend<'_> {
     pub(super) async fn stop_members_and_move_data_aside(
         &self,
         names: &BTreeSet<String>,
-        token: &str,
+        token: &ClusterToken,
         record: Option<&FileToWrite>,
     ) -> BTreeMap<String, ServerFailure> {
         let mut servers = self.prior_cluster.servers.clone();

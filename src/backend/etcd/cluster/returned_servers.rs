@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::cleanup::PriorCluster;
 use super::server_scripts::{clean_up_server, observe};
 use crate::config::model::cluster::ClusterModel;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::reconcile::cleanup::LeftoverMemberPolicy;
 use crate::core::topology::Topology;
 use crate::etcd::replaced_cluster::TokenDigest;
@@ -31,7 +32,7 @@ pub(crate) async fn move_replaced_data_aside(
     }
     let clear = |name, host: Host| async move {
         let observed = observe(&host, topology, name, None).await?;
-        let is_replaced = |token: &String| replaced.contains(&TokenDigest::new(&cluster.name, token));
+        let is_replaced = |token: &ClusterToken| replaced.contains(&TokenDigest::new(&cluster.name, token));
         let Some(token) =
             observed.cluster_files.cluster_token.filter(|token| is_replaced(token) && !observed.member_is_running)
         else {

@@ -9,6 +9,7 @@ use super::preflight::Preflight;
 use crate::ambient::clock;
 use crate::backend::etcd::member::parts::add_removal_shell_functions;
 use crate::core::membership::bootstrap::{ClusterFilesOnServer, ObservedServer};
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::preflight::{network_probe, parse_probe_results};
 use crate::core::reconcile::cleanup::{CleanupReport, LeftoverMemberPolicy};
 use crate::core::reconcile::cluster::BootstrapPermit;
@@ -173,8 +174,8 @@ fn parse_observation(output: &ScriptOutput, topology: &Topology, received_at: Sy
         moved_aside_data_dirs: output.values("aside").map(str::to_owned).collect(),
         member_is_running,
         adoption_is_unfinished: output.value("adopting").is_some(),
-        rolled_back_to: output.value("rollback.token").map(str::to_owned),
-        rolled_back_from: output.value("rollback.old-token").map(str::to_owned),
+        rolled_back_to: output.value("rollback.token").map(Into::into),
+        rolled_back_from: output.value("rollback.old-token").map(Into::into),
         clock_offset: ClockOffset::from_script_start_and_end_times(output, received_at),
         listener_arch_or_error: network_probe::parse_listener_status(output),
         preflight_measurements: parse_probe_results(output),
@@ -191,7 +192,7 @@ fn parse_observation(output: &ScriptOutput, topology: &Topology, received_at: Sy
 
 fn parse_cluster_files(output: &ScriptOutput, topology: &Topology) -> ClusterFilesOnServer {
     ClusterFilesOnServer {
-        cluster_token: output.value("token").map(str::to_owned),
+        cluster_token: output.value("token").map(Into::into),
         // A permit without peer URLs is for any.
         has_bootstrap_permit: output.value("permit").is_some()
             && output.value("permit-peers").is_none_or(|peers| peers == topology.initial_cluster_with_stable_names()),
@@ -251,7 +252,7 @@ pub(super) async fn write_peer_addresses_and_permit(
     host: &Host,
     topology: &Topology,
     server: &str,
-    token: &str,
+    token: &ClusterToken,
     permit: Option<BootstrapPermit<'_, (RestoreInstructions, &[i64])>>,
     preflight: Option<&Preflight<'_>>,
     extra_lines: &[String],
@@ -278,7 +279,7 @@ pub(super) async fn write_peer_addresses_and_permit(
 pub(super) fn add_bootstrap_permit_steps(
     script: Script,
     topology: &Topology,
-    token: &str,
+    token: &ClusterToken,
     restore: Option<(&RestoreInstructions, &[i64])>,
 ) -> Script {
     let directory = format!("/etc/etcd/{}", topology.cluster_name());
@@ -319,7 +320,7 @@ pub(crate) async fn clean_up_server(
     host: &Host,
     topology: &Topology,
     server: &str,
-    token: &str,
+    token: &ClusterToken,
     policy: LeftoverMemberPolicy,
 ) -> Result<CleanupReport, RunError> {
     let name = topology.cluster_name();

@@ -10,6 +10,7 @@ use super::server_scripts::{add_bootstrap_permit_steps, observe};
 use super::survivor_rebuild::{self, QuorumRecoveryBackend};
 use crate::backend::etcd::temporary_etcd::{self, RestoredData};
 use crate::config::model::server::ServerModel;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::recovery::ObservedServer;
 use crate::core::membership::recovery::snapshot_rollback::{
     InstalledVersionAndQuota, ObservedServers, RollbackPlan, RollbackRecordOnServer, RollbackRequest,
@@ -60,7 +61,7 @@ pub(crate) struct SnapshotRollbackBackend<'a> {
     pub snapshot: &'a VerifiedLocalSnapshot,
 }
 
-fn render_rollback_record(record: &RollbackRecordOnServer, old_token: &str) -> String {
+fn render_rollback_record(record: &RollbackRecordOnServer, old_token: &ClusterToken) -> String {
     format!(
         "token={}\nsha256={}\nold-revision={}\nfirst={}\nold-token={old_token}",
         record.new_cluster_token, record.snapshot_sha256, record.old_cluster_max_revision, record.restoring_server
@@ -75,7 +76,7 @@ fn parse_server_facts(output: &ScriptOutput) -> RollbackServerFacts {
     let record_field = |key: &str| output.value(&format!("record.{key}")).map(str::to_owned);
     let record = || {
         Some(RollbackRecordOnServer {
-            new_cluster_token: record_field("token")?,
+            new_cluster_token: record_field("token")?.into(),
             snapshot_sha256: record_field("sha256")?,
             old_cluster_max_revision: record_field("old-revision")?.parse().ok().filter(is_plausible_revision)?,
             restoring_server: record_field("first")?,
@@ -114,7 +115,7 @@ impl SnapshotRollbackBackend<'_> {
 
     /// Returns the servers whose old machines still have data of the cluster with this token, each with the ID of that
     /// machine's system.
-    async fn old_machines_with_cluster_data(&self, token: &str) -> BTreeMap<String, Option<String>> {
+    async fn old_machines_with_cluster_data(&self, token: &ClusterToken) -> BTreeMap<String, Option<String>> {
         let QuorumRecoveryBackend { connections, topology, configured_servers, connect_timeout, .. } =
             self.recovery_backend;
         // A rollback needs no member's data, so a configured route may lead to a new machine. Only a machine that is

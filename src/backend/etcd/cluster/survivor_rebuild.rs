@@ -10,6 +10,7 @@ use super::recovery_listeners::{PrivateAddresses, add_steps_to_move_listeners};
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::model::server::ServerModel;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::member::start::{ObservedStart, ProcessWork};
 use crate::core::membership::recovery::{LogReplayProgress, RECOVERY_REVISION_BUMP, RecoveryRequest};
 use crate::core::reconcile::backend_traits::Cause;
@@ -183,7 +184,7 @@ impl QuorumRecoveryBackend<'_> {
     }
 
     /// Starts a script that rebuilds a member's data for the cluster with this token.
-    pub(super) fn new_data_rebuild_script(&self, title: &str, token: &str) -> Script {
+    pub(super) fn new_data_rebuild_script(&self, title: &str, token: &ClusterToken) -> Script {
         Script::new(title)
             .extend_timeout_unless_fixed(DATA_REBUILD_TIMEOUT)
             .set("cluster", &self.prior_cluster.name)

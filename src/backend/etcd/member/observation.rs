@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::drift_entry::DriftKind;
+use crate::core::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use crate::core::membership::member::{DataDirState, MemberServiceState, is_empty_or_truncated_token};
 use crate::etcd::adoptable_member::ListenUrl;
 use crate::etcd::reconnect::ObservedReconnectService;
@@ -44,7 +45,7 @@ pub(crate) struct ObservedMemberServer {
     pub claim: ObservedClaim,
     pub access: ObservedAccess,
     /// The cluster token in the server's token file.
-    pub cluster_token: Option<String>,
+    pub cluster_token: Option<ClusterTokenBuf>,
     /// Whether the token file has a complete line, so that it is not truncated.
     pub token_file_has_complete_line: bool,
     /// The server's `net.ipv4.tcp_retries2`, if an apply has set it.
@@ -105,7 +106,7 @@ impl ObservedMemberServer {
     }
 
     /// Whether the token file is empty, or has only the start of `token`.
-    pub(crate) fn token_file_is_damaged(&self, token: &str) -> bool {
+    pub(crate) fn token_file_is_damaged(&self, token: &ClusterToken) -> bool {
         self.cluster_token
             .as_deref()
             .is_some_and(|text| is_empty_or_truncated_token(text, self.token_file_has_complete_line, token))
@@ -145,7 +146,7 @@ pub(crate) fn parse_observation(output: &ScriptOutput) -> ObservedMemberServer {
         adoption: ObservedAdoption::from_output(output),
         claim: ObservedClaim::from_output(output),
         access: ObservedAccess::from_output(output),
-        cluster_token: text("token"),
+        cluster_token: text("token").map(Into::into),
         token_file_has_complete_line: output.value("token-incomplete").is_none(),
         tcp_retries2: output.value("tcp-retries2").and_then(|number| number.parse().ok()),
         scheduled_snapshots: ObservedSnapshotSchedule::from_output(output),

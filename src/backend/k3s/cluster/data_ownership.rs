@@ -37,7 +37,7 @@ impl K3sClusterBackend<'_> {
                         && old_machine.machine_identity.system_id != new_machine.machine_identity.system_id
                 })
             {
-                new_machine.k3s_state.cluster_id = Some(cluster.id().to_owned());
+                new_machine.k3s_state.cluster_id = Some(cluster.id().to_string());
             }
         }
     }

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use crate::backend::etcd::cluster::observation::ca_digests;
 use crate::blocks::ownership::outdated_state::{older_state_authorities, older_state_token};
-use crate::config::cluster_token::ClusterToken;
 use crate::config::model::cluster::ClusterCas;
 use crate::config::model::preflight::servers_needing_preflight;
 use crate::config::schema::cluster::CLUSTER;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::terraform::outdated_state::{
     OutdatedStateEvidence, TokensAndCasInStateOrConfig, find_outdated_state_evidence,
 };

@@ -15,7 +15,6 @@ use crate::blocks::ownership::{
     cluster_destroy_notes, cluster_shrink_warnings, machine_replacement, missing_moved_block, rebootstrap_protection,
 };
 use crate::blocks::snapshot::planned_restore::record_planned_restore;
-use crate::config::cluster_token::ClusterToken;
 use crate::config::model::ca_checks;
 use crate::config::model::private_state::ClusterPrivateState;
 use crate::config::schema::cluster::{CA, CLUSTER, CLUSTER_CAS};
@@ -214,12 +213,12 @@ impl ClusterResource {
         record_planned_restore(&self.connections, planned_state, snapshot);
         preflight_measurements::record_round_trips_and_leader_preference(&self.connections, planned_state);
         if let Some(recovery) = recovery {
-            let session = self.connections.cluster_session(ClusterToken::new(&recovery.old_token));
+            let session = self.connections.cluster_session(&recovery.old_token);
             session.shared_plan_info.record_servers_declared_lost(&recovery.servers_declared_lost);
             session.shared_plan_info.record_plan_keeps_cluster();
             missing_moved_block::record_cluster_plan(&session, prior_state, planned_state);
             self.connections
-                .cluster_session(ClusterToken::new(&recovery.new_token))
+                .cluster_session(&recovery.new_token)
                 .member_plans
                 .record_token_before_recovery(&recovery.old_token);
         } else if let Some(token) = prior_state.known(CLUSTER.token()) {

@@ -10,9 +10,9 @@ use sha2::{Digest as _, Sha256};
 use super::refusals;
 use super::warnings;
 use crate::backend::etcd::cluster::survivor_rebuild::{QuorumRecoveryBackend, move_data_aside_command};
-use crate::config::cluster_token::ClusterToken;
 use crate::config::model::bootstrap_phase::PHASE_BOOTSTRAPPED;
 use crate::config::schema::cluster::{CLUSTER, RECOVERY, RecoveryModel};
+use crate::core::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use crate::core::membership::data::loss_acknowledgement::{
     required_recovery_acknowledgement, token_in_rollback_acknowledgement,
 };
@@ -90,9 +90,9 @@ pub(super) enum RecoverySource {
 /// A recovery or a rollback that is still to be done.
 pub(super) struct PlannedRecovery {
     /// The token of the cluster that the recovery or rollback gives up.
-    pub old_token: String,
+    pub old_token: ClusterTokenBuf,
     /// The token of the cluster that the recovery or rollback creates.
-    pub new_token: String,
+    pub new_token: ClusterTokenBuf,
     /// The servers that the user has declared permanently lost.
     pub servers_declared_lost: BTreeSet<String>,
     pub source: RecoverySource,
@@ -160,14 +160,14 @@ pub(super) fn pending_recovery(prior: &Value, planned: &Value) -> Option<Planned
 
 /// Derives the new cluster's token from the old token and the survivor's name. All snapshots give the same token. A
 /// repeated run therefore recognizes the work of an interrupted one, even if another server was lost in between.
-pub(super) fn derive_new_token(old_token: &str, source: &RecoverySource) -> String {
+pub(super) fn derive_new_token(old_token: &ClusterToken, source: &RecoverySource) -> ClusterTokenBuf {
     let source = match source {
         RecoverySource::SurvivorServer(survivor) => survivor,
         // No server has such a name.
         RecoverySource::SnapshotFile(_) => "a snapshot",
     };
     let digest = Sha256::digest(format!("{old_token}\n{source}"));
-    data_encoding::HEXLOWER.encode(&digest[..TOKEN_BYTES])
+    data_encoding::HEXLOWER.encode(&digest[..TOKEN_BYTES]).into()
 }
 
 /// Plans a pending recovery or rollback, if there is one: sets the new token and the single initial member, and checks
@@ -187,7 +187,7 @@ pub(super) fn plan_recovery(
     check_servers(prior, planned, &recovery, &mut diagnostics);
 
     let configured_token = config.known(CLUSTER.token());
-    if configured_token.is_some_and(|token| token.as_str() == recovery.old_token) {
+    if configured_token.is_some_and(|token| recovery.old_token == token) {
         diagnostics.push(refusals::recovery_same_token());
     } else {
         planned.set(CLUSTER.token(), recovery.new_token.as_str());
@@ -255,7 +255,7 @@ pub(super) async fn recover_from_survivor(
     };
     let backend =
         QuorumRecoveryBackend { prior_cluster: &cluster, revision_was_not_bumped: OnceLock::new(), ..*backend };
-    let session = backend.connections.cluster_session(ClusterToken::new(&request.old_token));
+    let session = backend.connections.cluster_session(&request.old_token);
     recover(&backend, &request, &session.pauses).await.map_or_else(failure, |()| success_warnings(&backend))
 }
 

@@ -31,8 +31,8 @@ mod tests {
     /// The state after a rollback from one token to another, and whether the plan is refused.
     fn roll_back(prior: &Value, old_token: &str, new_token: &str) -> (Value, bool) {
         let recovery = PlannedRecovery {
-            old_token: old_token.to_owned(),
-            new_token: new_token.to_owned(),
+            old_token: old_token.into(),
+            new_token: new_token.into(),
             servers_declared_lost: Default::default(),
             source: RecoverySource::SnapshotFile(String::new()),
         };

@@ -12,11 +12,11 @@ use super::restore_plan;
 use super::warnings;
 use crate::backend::etcd::cluster::snapshot_rollback::SnapshotRollbackBackend;
 use crate::backend::etcd::cluster::survivor_rebuild::QuorumRecoveryBackend;
-use crate::config::cluster_token::ClusterToken;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::model::cluster::topology;
 use crate::config::model::server::{ServerModel, servers_with_changed_ssh_route};
 use crate::config::schema::cluster::CLUSTER;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::data::loss_acknowledgement::{
     required_rollback_acknowledgement, token_in_rollback_acknowledgement,
 };
@@ -89,8 +89,8 @@ pub(super) async fn plan_rollback(
 }
 
 /// Checks that `accept_data_loss` names the cluster's current token.
-fn check_acknowledgement(text: &str, cluster: &str, current_token: &str) -> Result<(), Diagnostic> {
-    match token_in_rollback_acknowledgement(text, cluster) {
+fn check_acknowledgement(text: &str, cluster: &str, current_token: &ClusterToken) -> Result<(), Diagnostic> {
+    match token_in_rollback_acknowledgement(text, cluster).map(ClusterToken::new) {
         Some(token) if token == current_token => Ok(()),
         Some(acknowledged_token) => Err(warnings::rollback_inert(acknowledged_token, current_token)),
         None => {
@@ -185,7 +185,7 @@ pub(super) async fn run_rollback(
     };
     let request = rollback_request(planned, target, &snapshot);
 
-    let session = old_backend.connections.cluster_session(ClusterToken::new(&request.old_token));
+    let session = old_backend.connections.cluster_session(&request.old_token);
     let outcome = roll_back_to_snapshot(&backend, &request, &session.pauses).await;
     let diagnostics = match &outcome {
         Ok(_) => recovery::success_warnings(&backend.recovery_backend),

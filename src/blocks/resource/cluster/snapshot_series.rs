@@ -4,6 +4,7 @@ use serde_json::Value as Json;
 
 use crate::config::model::random::random_series;
 use crate::config::schema::cluster::CLUSTER;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::etcd::snapshot::series::Series;
 use crate::plugin::diagnostics::Diagnostic;
 use crate::plugin::value::Value;
@@ -32,7 +33,8 @@ pub(super) fn complete_import(state: &mut Value) {
 /// Adds the series to a state of schema version 0 or 1.
 pub(super) fn upgrade_state(mut state: Json) -> Json {
     let peer_ca = state["certificate_authorities"]["peer"]["certificate"].as_str();
-    let series = Series::of_existing_cluster(state["token"].as_str().unwrap_or_default(), peer_ca);
+    let series =
+        Series::of_existing_cluster(state["token"].as_str().map(ClusterToken::new).unwrap_or_default(), peer_ca);
     if let Some(attributes) = state.as_object_mut() {
         attributes.insert(CLUSTER.snapshot_series().attribute_name().to_owned(), series.to_string().into());
     }

@@ -3,7 +3,7 @@
 
 use super::recovery::{RecoverySource, derive_new_token};
 use crate::backend::etcd::cluster::observation::ServerObservation;
-use crate::config::cluster_token::ClusterToken;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::fleet::servers::connections::Connections;
 
 /// Whether the servers show an unfinished rollback of the cluster with this token. Also tells the refreshes of the
@@ -23,8 +23,8 @@ pub(super) fn detect(connections: &Connections, token: &ClusterToken, servers: &
 
     let rolled_back_servers = servers.iter().filter(|server| server.rolled_back_to.as_deref() == Some(token));
     let old_tokens = rolled_back_servers.filter_map(|server| server.rolled_back_from.as_deref());
-    for old_token in old_tokens.chain(is_unfinished.then_some(token.as_str())) {
-        connections.cluster_session(ClusterToken::new(old_token)).cluster_observations.record_rolling_back();
+    for old_token in old_tokens.chain(is_unfinished.then_some(token)) {
+        connections.cluster_session(old_token).cluster_observations.record_rolling_back();
     }
     is_unfinished
 }

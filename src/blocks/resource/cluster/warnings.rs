@@ -2,6 +2,7 @@
 
 use crate::config::restart_impact::RestartImpact;
 use crate::config::schema::cluster::CLUSTER;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::remedy::Remedy;
 use crate::core::topology::ClusterName;
 use crate::etcd::layout::Layout;
@@ -221,7 +222,7 @@ pub(crate) fn snapshot_of_other_cluster(cluster: &str, named: &str) -> Diagnosti
 }
 
 /// The configured rollback does not run, because `accept_data_loss` names a different token than the state has.
-pub(crate) fn rollback_inert(acknowledged_token: &str, current_token: &str) -> Diagnostic {
+pub(crate) fn rollback_inert(acknowledged_token: &ClusterToken, current_token: &ClusterToken) -> Diagnostic {
     let detail = format!(
         "`accept_data_loss` gives up the cluster with the token {acknowledged_token}, and this cluster has the token {current_token}. The snapshot is not \
          read. If the rollback was interrupted, apply this plan to finish it. Then remove `recovery`. For another rollback, put its token into the sentence."
@@ -289,7 +290,7 @@ pub(crate) fn server_not_cleared(cluster: &str, server: &str, reason: &str) -> D
     Diagnostic::warning("server-not-cleared", format!("Server {server} was not cleaned up"), detail)
 }
 
-pub(crate) fn server_of_another_cluster(server: &str, other_cluster_token: &str) -> Diagnostic {
+pub(crate) fn server_of_another_cluster(server: &str, other_cluster_token: &ClusterToken) -> Diagnostic {
     let detail = format!(
         "The server belongs to a different cluster with the same name, whose token is {other_cluster_token:?}. The files of that cluster were not \
             touched. No action is needed if you expect that cluster on {server}. Otherwise check whether the server's addresses lead to the \

@@ -6,6 +6,8 @@ use std::fmt;
 
 use sha1::{Digest, Sha1};
 
+use crate::membership::cluster_token::ClusterToken;
+
 /// The ID of a member, as etcd prints it: hexadecimal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberId(pub u64);
@@ -27,8 +29,8 @@ impl fmt::Display for ClusterId {
 }
 
 /// Computes the ID that etcd gives an initial member with this one peer URL and cluster token.
-pub fn initial_member_id(peer_url: &str, token: &str) -> MemberId {
-    MemberId(first_eight_bytes_as_id(Sha1::new().chain_update(peer_url).chain_update(token)))
+pub fn initial_member_id(peer_url: &str, token: &ClusterToken) -> MemberId {
+    MemberId(first_eight_bytes_as_id(Sha1::new().chain_update(peer_url).chain_update(token.as_str())))
 }
 
 /// Computes the ID that etcd gives a cluster that is bootstrapped with these members.
@@ -55,7 +57,7 @@ mod tests {
     /// default=http://localhost:2380 --initial-cluster-token etcd-cluster`: etcd's well-known defaults.
     #[test]
     fn the_defaults_of_etcd_give_its_well_known_ids() {
-        let member = initial_member_id("http://localhost:2380", "etcd-cluster");
+        let member = initial_member_id("http://localhost:2380", ClusterToken::new("etcd-cluster"));
         assert_eq!(member.to_string(), "8e9e05c52164694d");
         assert_eq!(initial_cluster_id(&[member]).to_string(), "cdf818194e3a8c32");
     }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::BootstrapDecision;
 use crate::membership::bootstrap;
+use crate::membership::cluster_token::ClusterToken;
 use crate::membership::{k3s, quorum};
 
 /// How far a cluster's bootstrap has come. The state stores it in the attribute `founding`.
@@ -36,7 +37,7 @@ impl BootstrapPhase {
     #[must_use]
     pub fn refresh_from_etcd_servers(
         self,
-        token: &str,
+        token: &ClusterToken,
         initial_members: &BTreeSet<String>,
         servers: &BTreeMap<String, bootstrap::ObservedServer>,
     ) -> RefreshedBootstrapState {
@@ -113,7 +114,7 @@ impl BootstrapPhase {
 /// Whether a quorum of the initial members, which all got a permit, has data or has lost both token and permit. A
 /// machine that was reinstalled may have had data.
 pub(crate) fn may_have_had_quorum<'a>(
-    token: &str,
+    token: &ClusterToken,
     initial_members: &BTreeSet<String>,
     servers: impl Iterator<Item = (&'a String, &'a bootstrap::ObservedServer)>,
 ) -> bool {
@@ -131,11 +132,12 @@ pub(crate) fn may_have_had_quorum<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::membership::cluster_token::ClusterTokenBuf;
     use bootstrap::{ClusterFilesOnServer, ObservedServer};
 
     fn reachable_server(token: bool, has_bootstrap_permit: bool, data: bool) -> ObservedServer {
         ObservedServer::Reachable(ClusterFilesOnServer {
-            cluster_token: token.then(|| "t".to_owned()),
+            cluster_token: token.then(|| ClusterTokenBuf::from("t")),
             has_bootstrap_permit,
             member_data_dir: data.then(|| "/var/lib/etcd/main".to_owned()),
             ..ClusterFilesOnServer::default()
@@ -148,7 +150,8 @@ mod tests {
     ) -> (BootstrapPhase, bool) {
         let servers: BTreeMap<String, ObservedServer> =
             ["a", "b", "c"].map(str::to_owned).into_iter().zip(observation.map(ObservedServer::clone)).collect();
-        let refreshed = phase.refresh_from_etcd_servers("t", &servers.keys().cloned().collect(), &servers);
+        let refreshed =
+            phase.refresh_from_etcd_servers(ClusterToken::new("t"), &servers.keys().cloned().collect(), &servers);
         (refreshed.phase, refreshed.all_data_is_lost)
     }
 

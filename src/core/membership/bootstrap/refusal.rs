@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::membership::cluster_token::ClusterTokenBuf;
 use crate::membership::data::unmounted_disk;
 use crate::membership::k3s::K3sStartRefusal;
 use crate::membership::quorum;
@@ -24,7 +25,7 @@ pub enum BootstrapRefusal {
     DataDiskUnmounted(String),
     /// The server belongs to a cluster of the same name with this other token.
     #[strum(serialize = "founding-other-cluster")]
-    BelongsToOtherCluster(String),
+    BelongsToOtherCluster(ClusterTokenBuf),
     /// One of the member's ports is in use by the named process.
     #[strum(serialize = "founding-port-taken")]
     PortInUse(u16, String),

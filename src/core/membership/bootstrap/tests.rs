@@ -1,4 +1,5 @@
 use super::*;
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use proptest::prelude::*;
 
 fn server_without_cluster_files() -> ObservedServer {
@@ -12,7 +13,7 @@ fn numbered_servers(observation: Vec<ObservedServer>) -> BTreeMap<String, Observ
 #[test]
 fn clean_servers_get_permits() {
     let decision = decide_bootstrap(
-        "t",
+        ClusterToken::new("t"),
         &numbered_servers(vec![
             server_without_cluster_files(),
             server_without_cluster_files(),
@@ -25,7 +26,7 @@ fn clean_servers_get_permits() {
 #[test]
 fn one_unreachable_server_is_enough_to_refuse() {
     let decision = decide_bootstrap(
-        "t",
+        ClusterToken::new("t"),
         &numbered_servers(vec![
             server_without_cluster_files(),
             ObservedServer::Unreachable("no route".into()),
@@ -58,7 +59,7 @@ fn a_lost_permit_without_any_data_is_issued_again() {
 fn decide_resumed_with_servers(initial_members: usize, observation: Vec<ObservedServer>) -> BootstrapDecision {
     let initial_members = (0..initial_members).map(|number| format!("s{number}")).collect();
     decide_resumed_bootstrap(
-        "t",
+        ClusterToken::new("t"),
         &initial_members,
         &numbered_servers(observation),
         &BTreeMap::new(),
@@ -72,7 +73,7 @@ fn changed_peer_ports_bootstrap_no_second_cluster() {
     let initial_members: BTreeSet<String> = (0..3).map(|number| format!("s{number}")).collect();
     let at_other_ports = |observation| {
         decide_resumed_bootstrap(
-            "t",
+            ClusterToken::new("t"),
             &initial_members,
             &numbered_servers(observation),
             &BTreeMap::new(),
@@ -135,7 +136,7 @@ fn permits_are_for_the_servers_that_they_were_issued_for() {
     let initial_members = BTreeSet::from(["s0".to_owned(), "s9".to_owned()]);
     let removed = BTreeMap::from([("s9".to_owned(), ObservedServer::Unreachable("gone".to_owned()))]);
     let unknown = decide_resumed_bootstrap(
-        "t",
+        ClusterToken::new("t"),
         &initial_members,
         &numbered_servers(vec![server_without_cluster_files()]),
         &removed,
@@ -146,17 +147,17 @@ fn permits_are_for_the_servers_that_they_were_issued_for() {
 
 #[test]
 fn a_bootstrap_by_another_runs_permits_is_detected() {
-    let bootstrapped_with = |token: &str, initial_members: &[&str]| {
+    let bootstrapped_with = |token: &ClusterToken, initial_members: &[&str]| {
         ObservedServer::Reachable(ClusterFilesOnServer {
-            cluster_token: Some(token.into()),
+            cluster_token: Some(token.to_owned()),
             member_data_dir: Some("/var/lib/etcd/main".into()),
             initial_members: Some(initial_members.iter().map(|name| (*name).to_owned()).collect()),
             ..ClusterFilesOnServer::default()
         })
     };
     // The state has five initial members. Two of them can be a cluster of two, or the first two of five.
-    let of_two = || bootstrapped_with("t", &["s0", "s1"]);
-    let of_five = || bootstrapped_with("t", &["s0", "s1", "s2", "s3", "s4"]);
+    let of_two = || bootstrapped_with(ClusterToken::new("t"), &["s0", "s1"]);
+    let of_five = || bootstrapped_with(ClusterToken::new("t"), &["s0", "s1", "s2", "s3", "s4"]);
     assert_eq!(decide_resumed_with_servers(5, vec![of_two(), of_two()]), BootstrapDecision::BootstrapAlreadyBegun);
     assert_eq!(
         decide_resumed_with_servers(5, vec![of_two(), of_two(), server_without_cluster_files()]),
@@ -167,7 +168,7 @@ fn a_bootstrap_by_another_runs_permits_is_detected() {
         vec![of_two(), of_five()],
         vec![of_two(), server_without_cluster_files()],
         vec![server_with_data(), server_with_data()],
-        vec![of_two(), bootstrapped_with("other", &["s0", "s1"])],
+        vec![of_two(), bootstrapped_with(ClusterToken::new("other"), &["s0", "s1"])],
     ] {
         assert!(matches!(decide_resumed_with_servers(5, half.clone()), BootstrapDecision::Refused(_)), "{half:?}");
     }
@@ -175,9 +176,9 @@ fn a_bootstrap_by_another_runs_permits_is_detected() {
 
 #[test]
 fn a_cluster_is_never_bootstrapped_twice() {
-    let marked = |token: &str| {
+    let marked = |token: &ClusterToken| {
         ObservedServer::Reachable(ClusterFilesOnServer {
-            cluster_token: Some(token.into()),
+            cluster_token: Some(token.to_owned()),
             has_bootstrapped_marker: true,
             ..ClusterFilesOnServer::default()
         })
@@ -186,18 +187,18 @@ fn a_cluster_is_never_bootstrapped_twice() {
     assert_eq!(
         decide_resumed_with_servers(
             3,
-            vec![server_without_cluster_files(), marked("t"), server_without_cluster_files()]
+            vec![server_without_cluster_files(), marked(ClusterToken::new("t")), server_without_cluster_files()]
         ),
         BootstrapDecision::BootstrapAlreadyBegun
     );
     assert_eq!(
-        decide_resumed_with_servers(3, vec![server_without_cluster_files(), marked("t")]),
+        decide_resumed_with_servers(3, vec![server_without_cluster_files(), marked(ClusterToken::new("t"))]),
         BootstrapDecision::BootstrapAlreadyBegun
     );
     assert!(matches!(
         decide_resumed_with_servers(
             3,
-            vec![server_without_cluster_files(), marked("other"), server_without_cluster_files()]
+            vec![server_without_cluster_files(), marked(ClusterToken::new("other")), server_without_cluster_files()]
         ),
         BootstrapDecision::IssueBootstrapPermits(_)
     ));
@@ -223,9 +224,9 @@ fn a_disk_that_is_not_mounted_may_have_data() {
         ..ClusterFilesOnServer::default()
     });
     let all = numbered_servers(vec![server_without_cluster_files(), unmounted, server_without_cluster_files()]);
-    assert_eq!(is_bootstrapped("t", &all.keys().cloned().collect(), &all), None);
+    assert_eq!(is_bootstrapped(ClusterToken::new("t"), &all.keys().cloned().collect(), &all), None);
     let reasons = BTreeMap::from([("s1".to_owned(), vec![BootstrapRefusal::DataDiskUnmounted("/data".into())])]);
-    assert_eq!(decide_bootstrap("t", &all), BootstrapDecision::Refused(reasons.clone()));
+    assert_eq!(decide_bootstrap(ClusterToken::new("t"), &all), BootstrapDecision::Refused(reasons.clone()));
     assert_eq!(decide_resumed_with_servers(3, all.into_values().collect()), BootstrapDecision::Refused(reasons));
 }
 
@@ -234,7 +235,7 @@ fn whether_a_cluster_was_bootstrapped_is_not_guessed() {
     let gone = || ObservedServer::Unreachable("gone".to_owned());
     let of = |observation: Vec<ObservedServer>| {
         let initial_members = (0..3).map(|number| format!("s{number}")).collect();
-        is_bootstrapped("t", &initial_members, &numbered_servers(observation))
+        is_bootstrapped(ClusterToken::new("t"), &initial_members, &numbered_servers(observation))
     };
     assert_eq!(of(vec![server_with_data(), server_with_data(), gone()]), Some(true));
     assert_eq!(of(vec![server_with_data(), server_without_cluster_files(), gone()]), None);
@@ -248,7 +249,8 @@ fn whether_a_cluster_was_bootstrapped_is_not_guessed() {
 }
 
 fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
-    let token = prop_oneof![Just(None), Just(Some("t".to_owned())), Just(Some("other".to_owned()))];
+    let token =
+        prop_oneof![Just(None), Just(Some(ClusterTokenBuf::from("t"))), Just(Some(ClusterTokenBuf::from("other")))];
     let any = any::<bool>;
     let contents =
         (token, any(), any(), any(), any()).prop_map(|(token, has_bootstrap_permit, data, bootstrapped, port)| {
@@ -275,9 +277,9 @@ proptest! {
         let gone = gone.into_iter().zip(20..).map(|(observation, number)| (format!("s{number}"), observation)).collect();
         let initial_members = (0..before).map(|number| format!("s{number}")).chain(BTreeMap::keys(&gone).cloned()).collect();
         let decision = if again {
-            decide_resumed_bootstrap("t", &initial_members, &servers, &gone, PeerPorts::Unchanged)
+            decide_resumed_bootstrap(ClusterToken::new("t"), &initial_members, &servers, &gone, PeerPorts::Unchanged)
         } else {
-            decide_bootstrap("t", &servers)
+            decide_bootstrap(ClusterToken::new("t"), &servers)
         };
         let mut looked_at = servers.values().chain(gone.values().filter(|_| again));
         let clean = looked_at.all(|observation| matches!(observation, ObservedServer::Reachable(contents) if contents.member_data_dir.is_none()));

@@ -351,6 +351,7 @@ fn next_step_to_join_k3s(memory: &MemberRunMemory, desired: &DesiredMember, fact
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::membership::cluster_token::ClusterToken;
     use crate::membership::member::{ClusterWithLeader, ListedPeerUrls};
 
     /// A cluster with two other voters.
@@ -375,7 +376,10 @@ mod tests {
         certificate_has_expired: bool,
         facts: K3sServerFacts,
     ) -> Step {
-        let observed = ObservedMember { certificate_has_expired, ..ObservedMember::running_and_needing_restart("") };
+        let observed = ObservedMember {
+            certificate_has_expired,
+            ..ObservedMember::running_and_needing_restart(ClusterToken::new(""))
+        };
         let memory = MemberRunMemory { observed_cluster: Some(cluster), ..MemberRunMemory::default() };
         next_step(&observed, &memory, &DesiredMember::default(), &K3sServerFacts { etcd_server_count: 3, ..facts })
     }
@@ -408,7 +412,12 @@ mod tests {
             let start_progress = StartProgress::Joining;
             let facts = K3sServerFacts { etcd_server_count: 3, cluster_is_new, start_progress, ..Default::default() };
             let memory = MemberRunMemory { reported_role, ..MemberRunMemory::default() };
-            next_step(&ObservedMember::running_and_needing_restart(""), &memory, &DesiredMember::default(), &facts)
+            next_step(
+                &ObservedMember::running_and_needing_restart(ClusterToken::new("")),
+                &memory,
+                &DesiredMember::default(),
+                &facts,
+            )
         };
         assert_eq!(step(true, None), Step::AwaitHealth);
         assert_eq!(step(true, Some(ReportedRole::Learner)), Step::PromoteToVoter);

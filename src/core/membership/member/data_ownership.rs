@@ -5,6 +5,7 @@ use super::{
     DataDirState, DesiredMember, MemberListStatus, MemberRefusal, MemberRunMemory, MemberServiceState, ObservedCluster,
     ObservedMember, Operation, Step,
 };
+use crate::membership::cluster_token::ClusterToken;
 use crate::membership::quorum;
 
 /// The IDs of a member and its cluster.
@@ -25,8 +26,8 @@ pub struct DataOwnershipEvidence {
 
 /// Whether the text of a token file is what an interrupted write leaves of `token`. `has_line_end`: the file ends with
 /// a newline, as a complete one does.
-pub fn is_empty_or_truncated_token(text: &str, has_line_end: bool, token: &str) -> bool {
-    text.is_empty() || (!has_line_end && text != token && token.starts_with(text))
+pub fn is_empty_or_truncated_token(text: &str, has_line_end: bool, token: &ClusterToken) -> bool {
+    text.is_empty() || (!has_line_end && text != token.as_str() && token.starts_with(text))
 }
 
 /// The step that is needed before a server without a cluster token counts as this member's. `None` if it has the token,
@@ -109,7 +110,7 @@ mod tests {
             cluster_token: None,
             ids_in_data_dir: Some(ids),
             service_state: MemberServiceState::Stopped,
-            ..ObservedMember::running_and_needing_restart("t")
+            ..ObservedMember::running_and_needing_restart(ClusterToken::new("t"))
         }
     }
 
@@ -183,7 +184,7 @@ mod tests {
         let stale = |cluster| {
             let memory =
                 MemberRunMemory { data_lacks_acknowledged_entries: true, ..memory_with_evidence(cluster, false) };
-            next_step_expecting_own_ids(&ObservedMember::running_and_needing_restart("t"), &memory)
+            next_step_expecting_own_ids(&ObservedMember::running_and_needing_restart(ClusterToken::new("t")), &memory)
         };
         assert_eq!(stale(cluster_with_leader(MemberListStatus::Voter, 2)), Step::RemoveMemberThatLostData);
         assert_eq!(stale(cluster_with_leader(MemberListStatus::NotListed, 2)), Step::MoveRemovedMemberDataAside);
@@ -193,11 +194,14 @@ mod tests {
 
     #[test]
     fn a_truncated_token_does_not_count_as_another_clusters() {
-        assert!(is_empty_or_truncated_token("", false, "prod2") && is_empty_or_truncated_token("prod", false, "prod2"));
-        assert!(!is_empty_or_truncated_token("prod", true, "prod2"));
         assert!(
-            !is_empty_or_truncated_token("test", false, "prod2")
-                && !is_empty_or_truncated_token("prod2", false, "prod2")
+            is_empty_or_truncated_token("", false, ClusterToken::new("prod2"))
+                && is_empty_or_truncated_token("prod", false, ClusterToken::new("prod2"))
+        );
+        assert!(!is_empty_or_truncated_token("prod", true, ClusterToken::new("prod2")));
+        assert!(
+            !is_empty_or_truncated_token("test", false, ClusterToken::new("prod2"))
+                && !is_empty_or_truncated_token("prod2", false, ClusterToken::new("prod2"))
         );
     }
 }

@@ -43,6 +43,7 @@ pub(super) fn counts_as_stopped(observed: &ObservedMember, memory: &MemberRunMem
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::membership::cluster_token::ClusterToken;
     use crate::membership::member::{MemberRefusal, MemberServiceState, Operation, StartMode, Step, next_step};
 
     #[test]
@@ -63,7 +64,7 @@ mod tests {
     #[test]
     fn without_a_quorum_it_is_stopped_only_if_it_can_start_with_the_new_files() {
         let desired = DesiredMember { cluster_token: "t".into(), minor_version: 6, ..DesiredMember::default() };
-        let dialable = ObservedMember::running_and_needing_restart("t");
+        let dialable = ObservedMember::running_and_needing_restart(ClusterToken::new("t"));
         let lost = ObservedMember { listens_on_lost_address: true, ..dialable.clone() };
         let no_quorum =
             MemberRunMemory { observed_cluster: Some(ObservedCluster::NoQuorum), ..MemberRunMemory::default() };

@@ -2,6 +2,7 @@
 
 use super::bucket_test::BucketSetup;
 use super::{AdoptionStage, ClusterAndMemberId, ListedPeerUrls};
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataDirState {
@@ -28,12 +29,12 @@ pub enum MemberServiceState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedMember {
     /// The cluster token in the server's bootstrap permit; `None` if it has no permit.
-    pub cluster_token_in_bootstrap_permit: Option<String>,
+    pub cluster_token_in_bootstrap_permit: Option<ClusterTokenBuf>,
     /// Whether the bootstrap permit was issued for the cluster's desired peer URLs. With other URLs the member would
     /// bootstrap a different cluster.
     pub bootstrap_permit_matches_peer_urls: bool,
     /// The cluster token that is stored on the server.
-    pub cluster_token: Option<String>,
+    pub cluster_token: Option<ClusterTokenBuf>,
     /// Whether the token file exists, but is empty or truncated. `cluster_token` is `None` then.
     pub token_file_is_damaged: bool,
     /// The cluster ID and member ID in the member's data, if they were read.
@@ -81,7 +82,7 @@ pub struct ObservedMember {
 
 impl ObservedMember {
     /// The observation of a member that runs, has all files in place, and has to be restarted.
-    pub fn running_and_needing_restart(token: &str) -> Self {
+    pub fn running_and_needing_restart(token: &ClusterToken) -> Self {
         Self {
             cluster_token_in_bootstrap_permit: None,
             bootstrap_permit_matches_peer_urls: false,
@@ -109,7 +110,7 @@ impl ObservedMember {
         }
     }
 
-    pub(super) fn has_permit_for(&self, token: &str) -> bool {
+    pub(super) fn has_permit_for(&self, token: &ClusterToken) -> bool {
         self.cluster_token_in_bootstrap_permit.as_deref() == Some(token)
     }
 }

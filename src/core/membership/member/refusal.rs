@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::membership::cluster_token::ClusterTokenBuf;
 use crate::membership::data::consistency::DataDivergence;
 use crate::membership::data::loss_advice::ETCD_DATA_LOST_ADVICE;
 use crate::membership::data::loss_advice::RESTORED_MACHINES_ADVICE;
@@ -42,10 +43,10 @@ pub enum MemberRefusal {
     DataInOtherDirectory(String),
     /// The server belongs to a cluster of this name with another token.
     #[strum(serialize = "member-other-cluster")]
-    BelongsToOtherCluster(String),
+    BelongsToOtherCluster(ClusterTokenBuf),
     /// The members that respond belong to a cluster of this name with another token.
     #[strum(serialize = "member-voters-of-other-cluster")]
-    VotersOfOtherCluster(String),
+    VotersOfOtherCluster(ClusterTokenBuf),
     /// One of the member's ports is in use by the named process.
     #[strum(serialize = "member-port-taken")]
     PortInUse(u16, String),

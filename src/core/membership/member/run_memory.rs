@@ -1,6 +1,7 @@
 //! A run's memory of one member. It begins empty, and ends with the run: the next one observes again.
 
 use super::{ClusterVersions, DataOwnershipEvidence, DesiredMember, DowngradeReadiness, ObservedCluster, ReportedRole};
+use crate::membership::cluster_token::ClusterTokenBuf;
 use crate::membership::data::damage::DataDamage;
 use crate::membership::peers::cuts::CutPair;
 
@@ -10,7 +11,7 @@ pub struct MemberRunMemory {
     /// The cluster as its other members report it; `None` until it was observed, and again after every change.
     pub observed_cluster: Option<ObservedCluster>,
     /// The token that the servers of all responding voters have in place of the desired one.
-    pub other_token_of_voters: Option<String>,
+    pub other_token_of_voters: Option<ClusterTokenBuf>,
     pub has_read_tokens_of_voters: bool,
     /// A cut pair that only this member connects. It is observed together with the cluster.
     pub bridged_pair: Option<CutPair>,

@@ -3,14 +3,15 @@ mod properties;
 mod upgrade;
 
 use super::*;
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use crate::membership::data::damage::DataDamage;
 
 /// A member at one moment: its observed state, and the run's memory.
 #[derive(Clone, Debug)]
 struct MemberFixture {
-    cluster_token_in_bootstrap_permit: Option<String>,
+    cluster_token_in_bootstrap_permit: Option<ClusterTokenBuf>,
     bootstrap_permit_matches_peer_urls: bool,
-    cluster_token: Option<String>,
+    cluster_token: Option<ClusterTokenBuf>,
     was_never_installed: bool,
     data_dir_state: DataDirState,
     data_is_from_snapshot: bool,
@@ -52,7 +53,7 @@ impl MemberFixture {
             adoption_stage: self.adoption_stage,
             previous_data_dir_with_data: None,
             files_have_old_peer_url: self.files_have_old_peer_url,
-            ..ObservedMember::running_and_needing_restart("t")
+            ..ObservedMember::running_and_needing_restart(ClusterToken::new("t"))
         }
     }
 

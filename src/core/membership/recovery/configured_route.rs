@@ -5,10 +5,12 @@
 
 use std::fmt;
 
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
+
 /// What the machine on the configured route has of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MachineOnRoute {
-    pub cluster_token: Option<String>,
+    pub cluster_token: Option<ClusterTokenBuf>,
     pub member_name: Option<String>,
 }
 
@@ -36,7 +38,7 @@ impl MachineOnRoute {
     /// # Errors
     ///
     /// What the machine has instead.
-    pub fn check_is_of_server(&self, server: &str, tokens: [&str; 2]) -> Result<(), OtherMachine> {
+    pub fn check_is_of_server(&self, server: &str, tokens: [&ClusterToken; 2]) -> Result<(), OtherMachine> {
         let has_token = self.cluster_token.as_deref().is_some_and(|token| tokens.contains(&token));
         match self.member_name.as_ref().filter(|_| has_token) {
             Some(name) if name == server => Ok(()),
@@ -61,7 +63,7 @@ mod tests {
             (None, Some("a"), Err(OtherMachine::NoMemberOfCluster)),
         ] {
             let machine = MachineOnRoute { cluster_token: token.map(Into::into), member_name: name.map(Into::into) };
-            assert_eq!(machine.check_is_of_server("a", ["old", "new"]), expected, "{machine:?}");
+            assert_eq!(machine.check_is_of_server("a", ["old", "new"].map(ClusterToken::new)), expected, "{machine:?}");
         }
     }
 }

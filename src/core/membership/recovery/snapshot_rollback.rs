@@ -19,6 +19,7 @@ use super::{
     ObservedServer, RECOVERY_REVISION_BUMP, RecoveryRefusal, ServerStateForRecovery, check_member_may_be_stopped,
     unknown_lost_servers,
 };
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use crate::membership::member_state::StartFailure;
 
 /// The bytes that a new member's write-ahead log takes: etcd allocates two files of 64 MB.
@@ -28,9 +29,9 @@ const INITIAL_WAL_BYTES: u64 = 128_000_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RollbackRequest {
     /// The token of the cluster that the rollback discards.
-    pub old_token: String,
+    pub old_token: ClusterTokenBuf,
     /// The token of the new cluster.
-    pub new_token: String,
+    pub new_token: ClusterTokenBuf,
     /// The servers that the user declares permanently lost.
     pub servers_declared_lost: BTreeSet<String>,
     /// The servers in `leader_networks`.
@@ -55,7 +56,7 @@ pub struct SnapshotInfo {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RollbackRecordOnServer {
     /// The token of the new cluster.
-    pub new_cluster_token: String,
+    pub new_cluster_token: ClusterTokenBuf,
     /// The snapshot's checksum.
     pub snapshot_sha256: String,
     /// The highest revision that the old cluster is known to have had. It is recorded because the old data can't be
@@ -172,11 +173,11 @@ struct ReachableServer<'a> {
 }
 
 impl ReachableServer<'_> {
-    fn has_data_for_token(&self, token: &str) -> bool {
+    fn has_data_for_token(&self, token: &ClusterToken) -> bool {
         self.contents.member.has_data && self.contents.member.cluster_token.as_deref() == Some(token)
     }
 
-    fn rollback_record_for_token(&self, token: &str) -> Option<&RollbackRecordOnServer> {
+    fn rollback_record_for_token(&self, token: &ClusterToken) -> Option<&RollbackRecordOnServer> {
         self.rollback_facts.record.as_ref().filter(|record| record.new_cluster_token == token)
     }
 

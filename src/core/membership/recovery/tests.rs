@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 
 fn recovery_request(lost: &[&str]) -> RecoveryRequest {
     RecoveryRequest {
@@ -12,8 +13,8 @@ fn recovery_request(lost: &[&str]) -> RecoveryRequest {
     }
 }
 
-fn member_with_token(token: &str, has_data: bool) -> MemberObservation {
-    MemberObservation { cluster_token: Some(token.into()), has_data, ..MemberObservation::default() }
+fn member_with_token(token: &ClusterToken, has_data: bool) -> MemberObservation {
+    MemberObservation { cluster_token: Some(token.to_owned()), has_data, ..MemberObservation::default() }
 }
 
 fn reachable_server(member: MemberObservation) -> ObservedServer {
@@ -25,11 +26,14 @@ fn reachable_server(member: MemberObservation) -> ObservedServer {
 }
 
 fn server_with_data() -> ObservedServer {
-    reachable_server(member_with_token("t", true))
+    reachable_server(member_with_token(ClusterToken::new("t"), true))
 }
 
 fn server_failing_with(cause: StartFailure) -> ObservedServer {
-    reachable_server(MemberObservation { start_failure: Some(cause), ..member_with_token("t", true) })
+    reachable_server(MemberObservation {
+        start_failure: Some(cause),
+        ..member_with_token(ClusterToken::new("t"), true)
+    })
 }
 
 fn unreachable_server() -> ObservedServer {
@@ -113,7 +117,7 @@ fn other_members_with_data_are_stopped_if_they_are_no_quorum() {
 fn an_outdated_member_list_does_not_hide_a_quorum() {
     let names = |names: &str| names.chars().map(String::from).collect::<BTreeSet<_>>();
     let stale = ObservedServer::Reachable(ServerStateForRecovery {
-        member: member_with_token("t", true),
+        member: member_with_token(ClusterToken::new("t"), true),
         reported_voters: Some(MembersOwnVoterReport::Voters(names("abcde"))),
         ..ServerStateForRecovery::default()
     });
@@ -135,11 +139,11 @@ fn an_outdated_member_list_does_not_hide_a_quorum() {
 #[test]
 fn an_interrupted_recovery_is_continued() {
     let done = ObservedServer::Reachable(ServerStateForRecovery {
-        member: MemberObservation { has_leader: true, ..member_with_token("u", true) },
+        member: MemberObservation { has_leader: true, ..member_with_token(ClusterToken::new("u"), true) },
         has_data_of_recovered_cluster: true,
         ..ServerStateForRecovery::default()
     });
-    let fenced = reachable_server(member_with_token("u", false));
+    let fenced = reachable_server(member_with_token(ClusterToken::new("u"), false));
     let observation = [("a", done), ("b", fenced), ("c", unreachable_server())];
     assert_eq!(
         decide_recovery(&recovery_request(&["c"]), &server_map(&observation)),
@@ -164,8 +168,12 @@ fn replay_is_complete_when_all_committed_entries_are_applied() {
 }
 
 fn any_observed_server() -> impl Strategy<Value = ObservedServer> {
-    let token =
-        prop_oneof![Just(None), Just(Some("t".to_owned())), Just(Some("u".to_owned())), Just(Some("x".to_owned()))];
+    let token = prop_oneof![
+        Just(None),
+        Just(Some(ClusterTokenBuf::from("t"))),
+        Just(Some(ClusterTokenBuf::from("u"))),
+        Just(Some(ClusterTokenBuf::from("x")))
+    ];
     let contents = (token, any::<bool>(), any::<bool>()).prop_map(|(token, has_data, leader)| {
         reachable_server(MemberObservation {
             cluster_token: token,
@@ -207,7 +215,8 @@ fn a_survivor_that_was_not_reached_is_not_called_empty() {
     // Only the survivor could have told whether c is a voter.
     assert_eq!(refusals_for_server(&request, &observation, "c"), []);
 
-    let observation = [("a", reachable_server(member_with_token("t", false))), ("b", unreachable_server())];
+    let observation =
+        [("a", reachable_server(member_with_token(ClusterToken::new("t"), false))), ("b", unreachable_server())];
     assert_eq!(refusals_for_server(&request, &observation, "a"), [RecoveryRefusal::SurvivorHasNoData]);
     assert_eq!(refusals_for_server(&request, &observation, "c"), [RecoveryRefusal::UnknownServerDeclaredLost]);
 }

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
+use crate::membership::cluster_token::ClusterTokenBuf;
+
 /// A configured server, with the machine that responded at its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerWithObservedMachine {
@@ -43,7 +45,7 @@ pub struct MachineIdentity {
     /// The name of this cluster's member whose files are on the machine, if any.
     pub installed_member_name: Option<String>,
     /// The token on the machine, if it belongs to another cluster of the same name.
-    pub other_cluster_token: Option<String>,
+    pub other_cluster_token: Option<ClusterTokenBuf>,
     /// The addresses on the machine's interfaces; empty if they could not be read.
     pub interface_addresses: BTreeSet<IpAddr>,
 }
@@ -56,7 +58,7 @@ pub enum WrongMachineError {
     /// The machine is a copy of the named server's machine: both hold that server's member.
     CloneOfOtherServersMachine(String),
     /// The machine belongs to another cluster of the same name.
-    BelongsToOtherCluster(String),
+    BelongsToOtherCluster(ClusterTokenBuf),
     /// One machine responds both for this server and for the named other one.
     SameMachineAsOtherServer(String),
     /// The machine does not have the private address, and the machine of another server does.
@@ -284,7 +286,7 @@ mod tests {
         assert_eq!(error_codes(&twice), [named("a1", "same-machine"), named("a2", "same-machine")]);
         if let Some(machine) = &mut twice[1].1.responding_machine {
             machine.system_id = Some("m2".to_owned());
-            machine.other_cluster_token = Some("another".to_owned());
+            machine.other_cluster_token = Some("another".into());
         }
         assert_eq!(error_codes(&twice), [named("a2", "other-cluster")]);
         // For a server that has not moved, the member's own observation gives the advice.

@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::membership::cluster_token::ClusterTokenBuf;
 use crate::membership::member_list::MemberList;
 
 /// The token and the trusted CAs of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerTokenAndCas {
-    pub token: Option<String>,
+    pub token: Option<ClusterTokenBuf>,
     /// The CAs that the server trusts for peers, and those for clients. A set is empty if its file is missing or
     /// unreadable, or all CAs in it have expired.
     pub trusted_peer_and_client_cas: [BTreeSet<String>; 2],
@@ -19,7 +20,7 @@ pub struct ServerTokenAndCas {
 /// The cluster tokens and CAs that the state and the configuration have.
 #[derive(Clone, Debug, Default)]
 pub struct TokensAndCasInStateOrConfig {
-    pub tokens: BTreeSet<String>,
+    pub tokens: BTreeSet<ClusterTokenBuf>,
     pub cas: BTreeSet<String>,
 }
 
@@ -41,7 +42,7 @@ pub fn find_outdated_state_evidence(
         let matches = servers.iter().filter(|(_, server)| predicate(server));
         matches.map(|(name, _)| name.clone()).collect()
     };
-    let tokens: BTreeSet<&String> = servers.values().filter_map(|server| server.token.as_ref()).collect();
+    let tokens: BTreeSet<&ClusterTokenBuf> = servers.values().filter_map(|server| server.token.as_ref()).collect();
     if tokens.len() == 1 && tokens.iter().all(|token| !expected.tokens.contains(*token)) {
         return Some(OutdatedStateEvidence::ServersWithUnknownToken(servers_where(&|server| server.token.is_some())));
     }
@@ -73,10 +74,10 @@ mod tests {
     fn evidence_kind_from_spec(servers: &str) -> Option<&'static str> {
         let set = |letters: &str| letters.chars().filter(|one| *one != '-').map(String::from).collect::<BTreeSet<_>>();
         let shown = |text: &str| ServerTokenAndCas {
-            token: set(&text[..1]).pop_first(),
+            token: set(&text[..1]).pop_first().map(Into::into),
             trusted_peer_and_client_cas: [set(&text[1..]), set(&text[1..])],
         };
-        let known = TokensAndCasInStateOrConfig { tokens: set("t"), cas: set("A") };
+        let known = TokensAndCasInStateOrConfig { tokens: ["t".into()].into(), cas: set("A") };
         let servers = (0..).zip(servers.split(' ')).map(|(at, text): (u8, _)| (at.to_string(), shown(text)));
         find_outdated_state_evidence(&known, &servers.collect()).map(|evidence| match evidence {
             OutdatedStateEvidence::ServersWithUnknownToken(_) => "token",

@@ -31,7 +31,7 @@ fn cluster_change(servers: &[&str], before: Option<&[&str]>) -> ClusterChange {
     };
     ClusterChange {
         kind: ClusterKind::Etcd,
-        token: "t".to_owned(),
+        token: "t".into(),
         desired_servers: servers.iter().enumerate().map(place).collect(),
         prior_state: before.map(|before| PriorClusterState {
             servers: name_set(before),
@@ -68,7 +68,7 @@ fn running_servers(servers: &[&str]) -> ObservationsByServer {
         if let Ok(observation) = observation {
             observation.member_is_running = true;
             observation.cluster_files.member_data_dir = Some("/var/lib/etcd/main".to_owned());
-            observation.cluster_files.cluster_token = Some("t".to_owned());
+            observation.cluster_files.cluster_token = Some("t".into());
             observation.machine.installed_member_name = Some(name.clone());
         }
     }
@@ -263,7 +263,7 @@ async fn an_interrupted_bootstrap_is_resumed() {
     assert_eq!(backend.calls(), ["observe", "write views"]);
     backend.calls.lock().clear();
     for observation in backend.observed_servers.desired_servers.values_mut().flatten() {
-        observation.cluster_files.cluster_token = Some("t".to_owned());
+        observation.cluster_files.cluster_token = Some("t".into());
     }
     let done = backend.reconcile_cluster(&again).await;
     assert_eq!(backend.calls(), ["observe", "read snapshot", "bring", "write permits"]);

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use crate::membership::servers::machine_replacement::MachinePlan;
 use crate::membership::terraform::missing_moved_block::{MemberObjectPlan, MemberPlans, MissingMovedBlock};
 
 #[derive(Default)]
 pub struct MemberPlansOfRun {
     plans: Mutex<MemberPlans>,
-    token_before_recovery: Mutex<Option<String>>,
+    token_before_recovery: Mutex<Option<ClusterTokenBuf>>,
 }
 
 impl MemberPlansOfRun {
@@ -35,12 +36,12 @@ impl MemberPlansOfRun {
     }
 
     /// Records that a planned recovery or rollback creates this cluster from the one with `token`.
-    pub fn record_token_before_recovery(&self, token: &str) {
+    pub fn record_token_before_recovery(&self, token: &ClusterToken) {
         *self.token_before_recovery.lock() = Some(token.to_owned());
     }
 
     /// The token that the members have in the state, if the plan gives the cluster a new one.
-    pub fn token_before_recovery(&self) -> Option<String> {
+    pub fn token_before_recovery(&self) -> Option<ClusterTokenBuf> {
         self.token_before_recovery.lock().clone()
     }
 }

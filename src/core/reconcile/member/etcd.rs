@@ -12,6 +12,7 @@ use super::{
     DesiredMemberOnServer, EtcdOrK3sMemberLogic, FAST_POLL_INTERVAL, MemberReconciler, RETRY_INTERVAL,
     ReconcileMemberError, ReconciledMember, RestartOrJoin,
 };
+use crate::membership::cluster_token::ClusterTokenBuf;
 use crate::membership::member::{
     AdoptionStage, DataDirState, MemberRefusal, MemberRunMemory, MemberServiceState, ObservedCluster, ObservedMember,
     Operation, StartMode, Step, may_start_during_other_members_change, next_step,
@@ -204,8 +205,9 @@ impl<B: Backend> MemberReconciler<'_, B> {
         let mut servers = self.backend.member_list(survey).healthy_servers();
         servers.remove(&self.desired.server);
         let tokens = self.backend.read_cluster_tokens(&servers).await?;
-        let is_other =
-            |token: &Option<String>| token.as_ref().is_some_and(|token| *token != self.desired.member.cluster_token);
+        let is_other = |token: &Option<ClusterTokenBuf>| {
+            token.as_ref().is_some_and(|token| *token != self.desired.member.cluster_token)
+        };
         self.run_memory.other_token_of_voters =
             tokens.first().filter(|_| tokens.iter().all(is_other)).cloned().flatten();
         self.run_memory.has_read_tokens_of_voters = true;

@@ -23,6 +23,7 @@ use crate::reconcile::cleanup::{FailureCause, ServerFailure, clean_up_all_server
 use crate::reconcile::cluster::{
     self, ClusterChange, ClusterKind, PriorClusterState, ReconcileClusterOutcome, reconcile_cluster,
 };
+use crate::reconcile::simulation::numbered_token;
 use backend::SimulatedClusterBackend;
 use cleanup::cleanup_call_outcome;
 
@@ -113,7 +114,7 @@ pub(super) fn observe_servers_for_bootstrap(
 fn cluster_files_on_machine(machine: &Machine, ports: &PeerPorts) -> ClusterFilesOnServer {
     let bootstrap_peers = &machine.peers_in_bootstrap_config;
     ClusterFilesOnServer {
-        cluster_token: machine.token.map(|token| token.to_string()),
+        cluster_token: machine.token.map(numbered_token),
         has_bootstrap_permit: machine.cluster_token_in_bootstrap_permit.is_some()
             && machine.bootstrap_permit_peers == *ports,
         member_data_dir: machine.data.map(|_| "data".to_owned()),
@@ -134,7 +135,7 @@ pub(super) fn bootstrap_phase_after_refresh(
     initial_members: &ServerSet,
     ports: &PeerPorts,
 ) -> BootstrapPhase {
-    let token = token.to_string();
+    let token = numbered_token(token);
     let servers = &ports.keys().copied().collect();
     let state = if simulation.is_k3s {
         phase.refresh_from_k3s_servers(&token, &simulation.observe_k3s_servers(servers))
@@ -156,7 +157,7 @@ pub(super) fn observe_bootstrapped(
         return k3s::is_bootstrapped(&simulation.observe_k3s_servers(servers));
     }
     is_bootstrapped(
-        &token.to_string(),
+        &numbered_token(token),
         &server_names(initial_members),
         &observe_servers_for_bootstrap(simulation, servers, &PeerPorts::new()),
     )
@@ -279,7 +280,7 @@ impl<'a> ClusterResource<'a> {
 
         ClusterChange {
             kind,
-            token: self.token.to_string(),
+            token: numbered_token(self.token),
             desired_servers: servers.iter().map(locate).collect(),
             prior_state: prior.map(|prior| PriorClusterState {
                 servers: server_names(&prior.servers),

@@ -9,6 +9,7 @@ use crate::membership::member_state::{MemberObservation, MemberState, StartFailu
 use crate::membership::recovery::snapshot_rollback::RollbackRecordOnServer;
 use crate::membership::settling::WrongVoters;
 use crate::membership::terraform::object_id::TerraformObjectId;
+use crate::reconcile::simulation::numbered_token;
 
 /// The settings of a simulated member: its minor version, options and peer port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -242,7 +243,7 @@ impl Machine {
             _ => None,
         };
         MemberObservation {
-            cluster_token: self.token.map(|token| token.to_string()),
+            cluster_token: self.token.map(numbered_token),
             has_data: self.data.is_some(),
             is_running: self.is_running(),
             has_leader: self.knows_leader,
@@ -251,7 +252,11 @@ impl Machine {
     }
 
     pub(super) fn member_state(&self, token: u32) -> MemberState {
-        if self.is_up { self.observe_member().member_state(&[&token.to_string()]) } else { MemberState::Unreachable }
+        if self.is_up {
+            self.observe_member().member_state(&[&numbered_token(token)])
+        } else {
+            MemberState::Unreachable
+        }
     }
 
     pub(super) fn log_lacks_acknowledged_entries(&self) -> bool {

@@ -32,6 +32,7 @@ use crate::reconcile::call_limits::DeadlineAndCancellation;
 use crate::reconcile::deadline::{Deadline, TimeLimit};
 use crate::reconcile::member::{self, Backend, DesiredMemberOnServer, PeerConnectivity, ReconcileMemberError};
 use crate::reconcile::pauses::PauseWatch;
+use crate::reconcile::simulation::numbered_token;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -142,7 +143,7 @@ impl MemberPlan {
 
     fn desired_member(&self, token: u32) -> DesiredMember {
         DesiredMember {
-            cluster_token: token.to_string(),
+            cluster_token: numbered_token(token),
             initial_member_count: self.initial_members.intersection(&self.cluster_servers).count(),
             is_initial_member: self.initial_members.contains(&self.server),
             verify_peer_connections: self.must_verify_peer_connections,
@@ -175,10 +176,10 @@ impl Backend for SimulatedMemberBackend<'_> {
 
     fn to_observed_member(&self, machine: &Machine) -> ObservedMember {
         ObservedMember {
-            cluster_token_in_bootstrap_permit: machine.cluster_token_in_bootstrap_permit.map(|token| token.to_string()),
+            cluster_token_in_bootstrap_permit: machine.cluster_token_in_bootstrap_permit.map(numbered_token),
             bootstrap_permit_matches_peer_urls: machine.has_rollback_bootstrap_permit
                 || machine.bootstrap_permit_peers == self.plan.peer_ports,
-            cluster_token: machine.token.map(|token| token.to_string()),
+            cluster_token: machine.token.map(numbered_token),
             token_file_is_damaged: machine.has_damaged_token(),
             ids_in_data_dir: self.data_if_wal_ids_would_be_read(machine).map(|data| data.cluster_and_member_id()),
             unmounted_mount_point: machine.unmounted_data_mount_point(),

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use super::{DistributionRemovalSteps, LeavingMember};
-use crate::config::cluster_token::ClusterToken;
 use crate::config::model::cluster::ClusterModel;
 use crate::config::refusals;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::quorum;
 use crate::core::topology::Topology;
 use crate::fleet::members::borrow_certificate::client_with_borrowed_certificate;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Connections;
 use crate::config::model::server::ServerModel;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::fleet::servers::connection_record::{PendingEtcdApiConnection, ServerConnectionRecord, SshAccessDenial};
 use crate::host::{Host, HostFacts, RunError};
 
@@ -58,7 +59,7 @@ impl Connections {
     pub fn store_pending_etcd_connection(
         &self,
         server: &ServerModel,
-        token: &str,
+        token: &ClusterToken,
         connecting: PendingEtcdApiConnection,
     ) {
         self.with_connection_record(server, |record| {
@@ -66,7 +67,11 @@ impl Connections {
         });
     }
 
-    pub fn take_pending_etcd_connection(&self, server: &ServerModel, token: &str) -> Option<PendingEtcdApiConnection> {
+    pub fn take_pending_etcd_connection(
+        &self,
+        server: &ServerModel,
+        token: &ClusterToken,
+    ) -> Option<PendingEtcdApiConnection> {
         self.with_connection_record(server, |record| {
             record.pending_etcd_connections.remove(&(token.to_owned(), server.client_port))
         })?

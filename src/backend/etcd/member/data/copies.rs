@@ -8,6 +8,7 @@ use crate::backend::etcd::member::apply_context::MemberApplyContext;
 use crate::backend::etcd::member::derived_settings::MemberModel;
 use crate::backend::etcd::member::observation::ObservedMemberServer;
 use crate::core::membership::bootstrap::initial_etcd_ids::initial_member_id;
+use crate::core::membership::cluster_token::ClusterToken;
 use crate::core::membership::data::damage::{DataDamage, detect_copied_data};
 use crate::core::membership::member::MemberServiceState;
 use crate::core::topology::Topology;
@@ -52,7 +53,7 @@ pub(crate) fn detect_copied_member_data(
     }
 }
 
-fn servers_by_initial_member_id(topology: &Topology, token: &str) -> BTreeMap<u64, String> {
+fn servers_by_initial_member_id(topology: &Topology, token: &ClusterToken) -> BTreeMap<u64, String> {
     let servers = topology.servers().keys();
     let ids = servers.filter_map(|name| {
         let url = topology.stable_peer_url(name).ok()?;

@@ -1,5 +1,6 @@
 //! A member's data directory.
 
+use crate::core::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 use crate::core::membership::member::{ClusterAndMemberId, DataDirState, MemberServiceState};
 use crate::core::membership::settling::ObservedSnapshots;
 use crate::etcd::{raft_snapshot, restore, wal};
@@ -16,7 +17,7 @@ pub(crate) struct ObservedData {
     /// `ObserveOptions::read_member_id_from_wal`.
     pub member_id: Option<u64>,
     /// The token of the cluster for which the member's data was restored from a snapshot.
-    pub restored_for_token: Option<String>,
+    pub restored_for_token: Option<ClusterTokenBuf>,
     /// A mount point for the member's data at which nothing is mounted.
     pub missing_mount: Option<String>,
     /// A mount point inside the data of a member that does not run.
@@ -54,7 +55,7 @@ impl ObservedData {
                 })
             }),
             member_id: output.value("log-head").and_then(wal::member_id_from_hex),
-            restored_for_token: restore::cluster_token_of_restored_data(output).map(str::to_owned),
+            restored_for_token: restore::cluster_token_of_restored_data(output).map(ClusterToken::to_owned),
             missing_mount: missing_mount::reported_missing_mount_point(output),
             inner_mount: mounts::mount_point_inside_data(output),
             previous_dir: text("elsewhere"),

@@ -1,11 +1,12 @@
 //! The bootstrap permit on a member's server.
 
+use crate::core::membership::cluster_token::ClusterTokenBuf;
 use crate::etcd::restore::RestoreInstructions;
 use crate::host::ScriptOutput;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ObservedPermit {
-    pub cluster_token: Option<String>,
+    pub cluster_token: Option<ClusterTokenBuf>,
     /// The peer URLs that the bootstrap permit was issued for, in the form of `initial-cluster`.
     pub initial_cluster: Option<String>,
     /// The instructions to restore a snapshot, if the member is to bootstrap from one.
@@ -18,7 +19,7 @@ impl ObservedPermit {
     pub(super) fn from_output(output: &ScriptOutput) -> Self {
         let text = |key: &str| output.value(key).map(str::to_owned);
         Self {
-            cluster_token: text("permit"),
+            cluster_token: text("permit").map(Into::into),
             initial_cluster: text("permit-peers"),
             has_restored_leases: output.value("restored-leases").is_some(),
             restore: RestoreInstructions::parse(|key| output.value(&format!("restore.{key}")).map(str::to_owned)),

@@ -7,6 +7,7 @@ use crate::backend::etcd::member::errors::MemberApplyError;
 use crate::backend::etcd::member::service::stop::stop;
 use crate::backend::etcd::member::versions::change::{V2Search, begin_or_cancel_downgrade};
 use crate::backend::etcd::member::{DecodedMember, binary};
+use crate::core::membership::cluster_token::ClusterTokenBuf;
 use crate::core::membership::member::{ClusterVersions, DataOwnershipEvidence, MemberServiceState};
 use crate::core::reconcile::member::{self, Backend};
 use crate::fleet::members::etcd_client::EtcdClientError;
@@ -72,7 +73,10 @@ impl member::etcd::Backend for MemberBackend<'_, '_> {
         Ok(())
     }
 
-    async fn read_cluster_tokens(&self, names: &BTreeSet<String>) -> Result<Vec<Option<String>>, MemberApplyError> {
+    async fn read_cluster_tokens(
+        &self,
+        names: &BTreeSet<String>,
+    ) -> Result<Vec<Option<ClusterTokenBuf>>, MemberApplyError> {
         let DecodedMember { member, layout, .. } = self.context.decoded;
         let mut servers = member.cluster.servers.clone();
         servers.retain(|name, _| names.contains(name));

@@ -66,7 +66,7 @@ fn the_same_recovery_has_the_same_token_and_happens_once() {
     assert_eq!(first, planned());
     assert_ne!(first.get("token"), prior.get("token"));
     assert_eq!(first.get("founders"), &Value::List(vec!["a".into()]));
-    assert_eq!(pending_recovery(&prior, &first).unwrap().new_token, first.get("token").as_str().unwrap());
+    assert_eq!(pending_recovery(&prior, &first).unwrap().new_token.as_str(), first.get("token").as_str().unwrap());
     assert!(pending_recovery(&first, &first).is_none(), "it has been made");
     let mut removed = first.clone();
     removed.set("recovery", Value::Null);
@@ -97,7 +97,7 @@ fn a_rollback_runs_only_while_the_state_has_the_acknowledged_token() {
     let prior = planned.clone();
     assert_eq!(validate(&planned), None);
     let (recovery, _) = plan_recovery(&prior, &mut planned, &Value::Null);
-    assert!(recovery.is_some_and(|recovery| recovery.is_rollback() && recovery.new_token != "t"));
+    assert!(recovery.is_some_and(|recovery| recovery.is_rollback() && recovery.new_token.as_str() != "t"));
     let mut imported = planned.clone();
     imported.set("recovery", Value::Null);
     assert!(pending_recovery(&planned, &planned).is_none() && pending_recovery(&imported, &planned).is_none());

@@ -2,6 +2,7 @@
 //! initial members.
 
 use super::*;
+use crate::membership::cluster_token::ClusterToken;
 
 #[test]
 fn a_member_with_a_permit_bootstraps() {
@@ -92,9 +93,9 @@ fn a_token_left_by_an_interrupted_create_is_not_refused() {
 
 #[test]
 fn data_without_a_token_gets_its_own_refusal() {
-    let observed = |token: Option<&str>| MemberFixture {
+    let observed = |token: Option<&ClusterToken>| MemberFixture {
         cluster_token_in_bootstrap_permit: None,
-        cluster_token: token.map(str::to_owned),
+        cluster_token: token.map(ClusterToken::to_owned),
         data_dir_state: DataDirState::MemberData,
         ..fixture_with_bootstrap_permit()
     };
@@ -104,7 +105,7 @@ fn data_without_a_token_gets_its_own_refusal() {
         next_step(&observed(None), &desired_initial_member()),
         Step::Refuse(MemberRefusal::TokenAndIdsUnreadable)
     );
-    assert_eq!(next_step(&observed(Some("t")), &desired_initial_member()), Step::ObserveCluster);
+    assert_eq!(next_step(&observed(Some(ClusterToken::new("t"))), &desired_initial_member()), Step::ObserveCluster);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 
 use super::*;
+use crate::membership::cluster_token::{ClusterToken, ClusterTokenBuf};
 
 /// Simulates one member and what the others observe of it. It performs each step as if nothing failed, and checks the
 /// invariants of that step.
@@ -215,7 +216,7 @@ impl MemberSimulation {
                 observed.adoption_stage = Some(AdoptionStage::UpdatingPeerUrl);
                 (observed.data_dir_state, observed.service_state) =
                     (DataDirState::MemberData, MemberServiceState::Running);
-                observed.cluster_token = Some("t".to_owned());
+                observed.cluster_token = Some("t".into());
                 (observed.observed_cluster, observed.reported_role, observed.port_in_use) = (None, None, None);
                 self.is_leader = false;
             }
@@ -284,7 +285,7 @@ fn align_with_adoption_stage(observed: MemberFixture) -> MemberFixture {
             ..observed
         },
         Some(stage) => MemberFixture {
-            cluster_token: Some("t".to_owned()),
+            cluster_token: Some("t".into()),
             cluster_token_in_bootstrap_permit: None,
             data_dir_state: DataDirState::MemberData,
             service_state: if stage == AdoptionStage::UpdatingPeerUrl {
@@ -299,7 +300,7 @@ fn align_with_adoption_stage(observed: MemberFixture) -> MemberFixture {
 }
 
 fn any_simulation() -> impl Strategy<Value = MemberSimulation> {
-    let token = prop_oneof![1 => Just(None), 4 => Just(Some("t".to_owned())), 1 => Just(Some("other".to_owned()))];
+    let token = prop_oneof![1 => Just(None), 4 => Just(Some(ClusterTokenBuf::from("t"))), 1 => Just(Some(ClusterTokenBuf::from("other")))];
     let data = prop_oneof![3 => Just(DataDirState::Empty), 2 => Just(DataDirState::MemberData), 1 => Just(DataDirState::ForeignFiles)];
     let service = prop_oneof![
         Just(MemberServiceState::Stopped),
@@ -467,7 +468,7 @@ proptest! {
     fn foreign_data_is_never_touched(simulation in any_simulation(), is_initial_member in any::<bool>()) {
         let desired = DesiredMember { is_initial_member, ..desired_initial_member() };
         let observed = MemberFixture { adoption_stage: None, ..simulation.member };
-        if observed.data_dir_state == DataDirState::ForeignFiles || (observed.data_dir_state == DataDirState::MemberData && observed.cluster_token.as_deref() != Some("t")) {
+        if observed.data_dir_state == DataDirState::ForeignFiles || (observed.data_dir_state == DataDirState::MemberData && observed.cluster_token.as_deref() != Some(ClusterToken::new("t"))) {
             prop_assert!(matches!(next_step(&observed, &desired), Step::Refuse(_)));
         }
     }

@@ -1,6 +1,7 @@
 //! The snapshot before a minor upgrade.
 
 use super::*;
+use crate::membership::cluster_token::ClusterToken;
 
 /// The step of a running member on its way from 3.5 to 3.6, while the others run these minor versions.
 fn takes_snapshot(others: [u64; 2], status: MemberListStatus, has_snapshots: bool, is_done: bool) -> bool {
@@ -29,7 +30,11 @@ fn takes_snapshot(others: [u64; 2], status: MemberListStatus, has_snapshots: boo
         ..MemberRunMemory::default()
     };
     let desired = DesiredMember { has_scheduled_snapshots: has_snapshots, ..desired_initial_member() };
-    match super::super::next_step(&ObservedMember::running_and_needing_restart("t"), &memory, &desired) {
+    match super::super::next_step(
+        &ObservedMember::running_and_needing_restart(ClusterToken::new("t")),
+        &memory,
+        &desired,
+    ) {
         Step::PerformOperation(Operation::TakeSnapshotBeforeUpgrade) => true,
         Step::InstallAndStart(StartMode::Restart) => false,
         other => panic!("{other:?}"),

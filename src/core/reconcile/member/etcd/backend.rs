@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::membership::cluster_token::ClusterTokenBuf;
 use crate::membership::member::{ClusterVersions, DataOwnershipEvidence};
 use crate::reconcile::member;
 
@@ -44,7 +45,7 @@ pub trait Backend: member::Backend {
     fn read_cluster_tokens(
         &self,
         servers: &BTreeSet<String>,
-    ) -> impl Future<Output = Result<Vec<Option<String>>, Self::Error>> + Send;
+    ) -> impl Future<Output = Result<Vec<Option<ClusterTokenBuf>>, Self::Error>> + Send;
     /// Adds the certificates that the other servers refuse to the member's desired files, and compares those again.
     fn read_revocations_of_peers(
         &self,

@@ -7,6 +7,7 @@ use crate::reconcile::cleanup::{CleanupBackend, CleanupOutcome, CleanupReport, L
 use crate::reconcile::simulation::call_outcome::{CallError, CallOutcome};
 use crate::reconcile::simulation::etcd::Simulation;
 use crate::reconcile::simulation::machine::ServerId;
+use crate::reconcile::simulation::numbered_token;
 
 /// Converts the outcomes of cleaning up servers into the outcome of the Terraform call. The first problem fails the
 /// call.
@@ -48,7 +49,7 @@ impl CleanupBackend for ClusterResource<'_> {
             let machine = &simulation.machines[server];
             let mut report = CleanupReport::default();
             if let Some(other_token) = machine.token.filter(|other_token| *other_token != token) {
-                report.other_cluster_token = Some(other_token.to_string());
+                report.other_cluster_token = Some(numbered_token(other_token));
                 return Ok(report);
             }
             if policy == LeftoverMemberPolicy::RefuseIfRunningAndManaged && machine.left_running_by_delete {

@@ -10,6 +10,7 @@ use crate::membership::data::consistency::{
 use crate::membership::terraform::outdated_state::{
     ServerTokenAndCas, TokensAndCasInStateOrConfig, find_outdated_state_evidence, keeps_unknown_servers_hosts_entry,
 };
+use crate::reconcile::simulation::numbered_token;
 
 impl Simulation {
     /// Whether the cluster's leader has corrupt data. A joining member inherits the corruption, because it gets the
@@ -52,12 +53,13 @@ impl Simulation {
     /// Whether the servers' tokens or CAs show that a Terraform state with this token and CA is outdated. It simulates
     /// `blocks/resource/cluster/outdated_state.rs`.
     pub(crate) fn servers_show_state_is_outdated(&self, token: u32, ca: u32, servers: &ServerSet) -> bool {
-        let expected = TokensAndCasInStateOrConfig { tokens: [token.to_string()].into(), cas: [ca.to_string()].into() };
+        let expected =
+            TokensAndCasInStateOrConfig { tokens: [numbered_token(token)].into(), cas: [ca.to_string()].into() };
         let reachable = servers.iter().filter(|server| self.machines[**server].is_up).map(|server| {
             let machine = &self.machines[*server];
             let trusted_cas = || machine.installed_settings.iter().map(|_| machine.ca_generation.to_string()).collect();
             let token_and_cas = ServerTokenAndCas {
-                token: machine.token.map(|token| token.to_string()),
+                token: machine.token.map(numbered_token),
                 trusted_peer_and_client_cas: [trusted_cas(), trusted_cas()],
             };
             (server_name(*server), token_and_cas)

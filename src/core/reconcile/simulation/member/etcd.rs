@@ -1,7 +1,9 @@
 //! The operations of standalone etcd, on simulated servers.
 
 use super::*;
+use crate::membership::cluster_token::ClusterTokenBuf;
 use crate::membership::member::{ClusterVersions, DataOwnershipEvidence};
+use crate::reconcile::simulation::numbered_token;
 
 impl member::etcd::Backend for SimulatedMemberBackend<'_> {
     async fn fetch_binary_if_missing(&self, _: &Machine) -> Result<Option<Machine>, CallError> {
@@ -47,9 +49,9 @@ impl member::etcd::Backend for SimulatedMemberBackend<'_> {
         self.run_script(|_| Ok(())).await
     }
 
-    async fn read_cluster_tokens(&self, servers: &BTreeSet<String>) -> Result<Vec<Option<String>>, CallError> {
+    async fn read_cluster_tokens(&self, servers: &BTreeSet<String>) -> Result<Vec<Option<ClusterTokenBuf>>, CallError> {
         let simulation = self.simulation.lock();
-        let token = |server: ServerId| simulation.machines[server].token.map(|token| token.to_string());
+        let token = |server: ServerId| simulation.machines[server].token.map(numbered_token);
         Ok(parse_server_names(servers).into_iter().map(token).collect())
     }
 

@@ -3,6 +3,7 @@
 use super::*;
 use crate::membership::recovery::snapshot_rollback::RollbackRequest;
 use crate::reconcile::simulation::cluster::server_names;
+use crate::reconcile::simulation::numbered_token;
 use crate::reconcile::simulation::quorum_loss_recovery::RecoveryBackend;
 use crate::reconcile::simulation::snapshot_rollback::{RollbackBackend, restoring_server_id};
 use crate::reconcile::snapshot_rollback::roll_back_to_snapshot;
@@ -26,8 +27,8 @@ impl ScenarioRunner {
 
         self.last_cluster_token += 1;
         let rollback = RollbackRequest {
-            old_token: old_token.to_string(),
-            new_token: self.last_cluster_token.to_string(),
+            old_token: numbered_token(old_token),
+            new_token: numbered_token(self.last_cluster_token),
             servers_declared_lost: server_names(&lost),
             ..RollbackRequest::default()
         };

@@ -9,6 +9,7 @@ use crate::reconcile::maintenance::restart::rolling_restart;
 use crate::reconcile::quorum_loss_recovery::{self, recover};
 use crate::reconcile::simulation::cluster::server_names;
 use crate::reconcile::simulation::maintenance::MaintenanceActionBackend;
+use crate::reconcile::simulation::numbered_token;
 use crate::reconcile::simulation::provider_process::{ProviderProcess, server_name};
 use crate::reconcile::simulation::quorum_loss_recovery::RecoveryBackend;
 
@@ -334,8 +335,8 @@ impl ScenarioRunner {
         let servers = self.state.servers();
         let old_cluster_index = self.simulation().machines[survivor].data.map_or(0, |data| data.cluster_index);
         let request = recovery::RecoveryRequest {
-            old_token: self.state.token().unwrap_or_default().to_string(),
-            new_token: self.last_cluster_token.to_string(),
+            old_token: numbered_token(self.state.token().unwrap_or_default()),
+            new_token: numbered_token(self.last_cluster_token),
             survivor: server_name(survivor),
             servers_declared_lost: server_names(&lost_servers),
             previously_removed_servers: [].into(),
@@ -408,8 +409,8 @@ impl ScenarioRunner {
         };
         self.last_cluster_token += 1;
         let request = recovery::RecoveryRequest {
-            old_token: old_token.to_string(),
-            new_token: self.last_cluster_token.to_string(),
+            old_token: numbered_token(old_token),
+            new_token: numbered_token(self.last_cluster_token),
             survivor: server_name(survivor),
             servers_declared_lost: server_names(&lost_servers),
             previously_removed_servers: [].into(),
