@@ -435,6 +435,16 @@ mod tests {
         assert_eq!(ClusterPrivateState::default().encode(), b"");
     }
 
+    /// No fixture has these entries.
+    #[test]
+    fn stored_rotations_and_revoked_numbers_are_read() {
+        let stored = br#"{"version":1,"unwritten":[],"rotations":["one"],"revoked":"3a1d 2100-01-01T00:00:00Z\n"}"#;
+        let private_state = ClusterPrivateState::decode(stored);
+        assert_eq!(private_state.ca_rotation_requests, BTreeSet::from(["one".to_owned()]));
+        assert_eq!(private_state.handed_over_serials, "3a1d 2100-01-01T00:00:00Z\n");
+        assert_eq!(private_state.encode(), stored);
+    }
+
     /// A newer provider version may have written entries that this one does not know.
     #[test]
     fn unknown_entries_are_dropped() {
