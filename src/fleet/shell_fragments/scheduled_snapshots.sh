@@ -76,6 +76,11 @@ remove_snapshots() {
   remove_files "/etc/etcd/$1/snapshot-folder"
   rmdir "/var/lib/etcd-snapshots/$1" /var/lib/etcd-snapshots 2>/dev/null || true
 }
+# leave_configured_folder CLUSTER: before the default takes over. The folder is then free for another server, and no job hangs on its drive.
+leave_configured_folder() {
+  taker=/etc/etcd/$1/scheduled-snapshot
+  if [ -f "$taker" ] && [ "$(file_setting directory "$taker")" != "/var/lib/etcd-snapshots/$1" ]; then remove_snapshots "$1" keep_data; fi
+}
 # clear_folder CLUSTER FOLDER MODE: fails if something stays that was to go.
 clear_folder() {
   if [ ! -d "$2" ]; then return 0; fi

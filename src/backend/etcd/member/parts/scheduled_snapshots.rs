@@ -87,6 +87,7 @@ impl MemberPart for SnapshotsPart {
 
 /// The files and the directory that scheduled snapshots need on the server.
 struct DesiredSnapshotSetup {
+    is_default: bool,
     files: Vec<DesiredFile>,
     /// The path of the S3 secret key's file, if it is to stay as it is. Only the configuration has the key, which a
     /// refresh does not see, and which may be outdated.
@@ -167,6 +168,7 @@ fn desired_snapshot_setup(
         file(timer, scheduled_snapshots::render_timer(cluster, &settings.calendar_expression)),
     ]);
     Ok(Some(DesiredSnapshotSetup {
+        is_default,
         files,
         kept_secret_path: s3
             .filter(|s3| s3.access_key.is_some() && new_secret.is_none())
@@ -254,6 +256,7 @@ fn add_install_or_remove_steps(script: Script, desired: Option<&DesiredSnapshotS
     let Some(desired) = desired else {
         return script.line("remove_snapshots \"$snapshots_of\" keep_data");
     };
+    let script = if desired.is_default { script.line("leave_configured_folder \"$snapshots_of\"") } else { script };
     let script = script.line("probe_snapshots \"$snapshots_of\"");
     let files = desired.files.iter();
     let script =

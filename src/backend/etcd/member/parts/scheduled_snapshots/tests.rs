@@ -47,6 +47,15 @@ fn a_snapshot_directory_belongs_to_one_server() {
         assert_eq!(snapshot.exists(), remains, "{server} leaves");
     }
     assert!(claims("b1").status.success(), "it is free");
+
+    fs::write(&snapshot, "").unwrap();
+    let taker = dir.path().join("b1/main/scheduled-snapshot");
+    for (directory, is_left) in [(Path::new("/var/lib/etcd-snapshots/main"), false), (&shared, true)] {
+        fs::write(&taker, format!("directory={}\n", directory.display())).unwrap();
+        assert!(on("b1", "leave_configured_folder main").status.success());
+        assert_eq!((taker.exists(), claims("a1").status.success()), (!is_left, is_left), "{directory:?}");
+    }
+    assert!(snapshot.exists(), "the default deletes no snapshot in the directory that it leaves");
 }
 
 /// The text that each secret in this test begins with.
