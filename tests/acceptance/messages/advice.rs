@@ -6,14 +6,14 @@ use etcd_lab::{Lab, LabSpec};
 use crate::bootstrap::rebootstrap::recover_moved_aside_data;
 use crate::disasters::replaced_members::wait_for_refusal;
 use crate::harness::configuration::{Configuration, hcl_string};
-use crate::harness::etcd_version::ETCD_3_6;
+use crate::harness::etcd_version::{ETCD_3_6, README_ETCD_VERSION};
 use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl, run_on};
 use crate::harness::printed_output::assert_contains_all;
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
 
 pub(crate) const THREE_HOSTS: [&str; 3] = ["a1", "b1", "c1"];
-pub(crate) const ETCD_VERSION: &str = ETCD_3_6;
+pub(crate) const ETCD_VERSION: &str = README_ETCD_VERSION;
 const PRINT_TOKEN_COMMAND: &str =
     "terraform state show -no-color etcd_cluster.main | sed -n 's/^ *token *= *\"\\(.*\\)\"/\\1/p'";
 
@@ -119,8 +119,10 @@ pub(crate) fn advised_cleanup(text: &str) -> Result<String> {
 #[test]
 fn advice_about_a_members_data_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-data")).start()?;
-    let user = AdviceFollower::new(&lab)?;
-    let usual = config_with_short_timeouts(&lab, &THREE_HOSTS)?;
+    // A server is to join with an older etcd, and with a newer one. On a busy machine, 3.6 needs more than the short
+    // timeouts to settle.
+    let usual = Configuration::new(&lab, &THREE_HOSTS, ETCD_3_6)?;
+    let user = AdviceFollower::with_cluster(&lab, &usual)?;
 
     // The token is gone, and the IDs in the data can't be read: it is written again by hand.
     let unreadable = "systemctl stop etcd-main; rm /etc/etcd/main/token; chmod 0 /var/lib/etcd-members/main/member/wal";
@@ -157,14 +159,14 @@ fn advice_about_a_members_data_works() -> Result<()> {
     let grown = |version: &str| -> Result<Configuration> {
         let whose =
             |one: &str, others: &str| format!("each.key == \"a2\" ? {} : {}", hcl_string(one), hcl_string(others));
-        let places = whose(&format!("/opt/etcd/{version}"), &format!("/opt/etcd/{ETCD_VERSION}"));
-        Ok(self::config_with_short_timeouts(&lab, &four)?
+        let places = whose(&format!("/opt/etcd/{version}"), &format!("/opt/etcd/{ETCD_3_6}"));
+        Ok(Configuration::new(&lab, &four, ETCD_3_6)?
             .with_member("data_dir", format!("each.key == \"b1\" ? {} : null", hcl_string(other)))
-            .with_member("version", whose(version, ETCD_VERSION))
+            .with_member("version", whose(version, ETCD_3_6))
             .with_member("binary", format!("{{ host_path = {places} }}")))
     };
     let (_, output) = user.assert_refused(
-        &grown(ETCD_VERSION)?,
+        &grown(ETCD_3_6)?,
         &["its files are not this member's", "Move the files out of the data directory"],
     )?;
     let data = path_after(&output, "The data directory is ")?;
@@ -176,7 +178,7 @@ fn advice_about_a_members_data_works() -> Result<()> {
         let right = text_between(&output, &format!("`version` of {whose} to "), ", and apply")?;
         ensure!(right == "3.6", "{output}");
     }
-    user.assert_apply_recovers(&grown(ETCD_VERSION)?, &four).context("the version of the others")
+    user.assert_apply_recovers(&grown(ETCD_3_6)?, &four).context("the version of the others")
 }
 
 #[test]

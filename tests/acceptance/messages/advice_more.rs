@@ -7,6 +7,7 @@ use etcd_lab::{Lab, LabSpec};
 
 use crate::disasters::restore::restore_hcl;
 use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::{assert_one_cluster, eventually, member_list, run_etcdctl, run_on};
 use crate::harness::printed_output::assert_contains_all;
 use crate::harness::terraform::Terraform;
@@ -177,8 +178,8 @@ fn advice_about_snapshots_works() -> Result<()> {
         Ok(usual.with_cluster("restore", restore_hcl(&dir.join(name), "")))
     };
     fs::copy(dir.join("action.db"), dir.join("kept.db"))?;
-    user.assert_refused(&from("kept.db", "3.5.30")?, &["Set `version` to a release of 3.6"])?;
-    user.assert_apply_recovers(&from("kept.db", ETCD_VERSION)?, &THREE_HOSTS).context("a release of 3.6")?;
+    user.assert_refused(&from("kept.db", ETCD_3_6)?, &["Set `version` to a release of 3.7"])?;
+    user.assert_apply_recovers(&from("kept.db", ETCD_VERSION)?, &THREE_HOSTS).context("a release of 3.7")?;
     user.assert_apply_recovers(&usual, &THREE_HOSTS).context("without `restore`")
 }
 
@@ -187,13 +188,11 @@ fn advice_about_members_works() -> Result<()> {
     let four = ["a1", "a2", "b1", "c1"];
     let lab = LabSpec::standard(&lab_prefix("advice-members")).only_hosts(&four).start()?;
     let user = AdviceFollower::new(&lab)?;
-    // On a busy machine, four members need more than the short timeouts to restart and settle.
+    // On a busy machine, four members need more than the short timeouts to restart.
     let usual = Configuration::new(&lab, &four, ETCD_VERSION)?;
 
     // An older etcd.
-    let older = self::config_with_short_timeouts(&lab, &THREE_HOSTS)?
-        .with_member("version", hcl_string("3.5.30"))
-        .with_member("binary", "{ host_path = \"/opt/etcd/3.5.30\" }");
+    let older = Configuration::new(&lab, &THREE_HOSTS, ETCD_3_6)?;
     let (_, output) = user.assert_refused(&older, &["allow_downgrade = true"])?;
     ensure!(text_between(&output, "Set `version` to ", " again, and apply")? == ETCD_VERSION, "{output}");
 
@@ -262,9 +261,9 @@ fn advice_for_a_refused_adoption_works() -> Result<()> {
     let lab = LabSpec::standard(&lab_prefix("advice-plain")).only_hosts(&THREE_HOSTS).start()?;
     let terraform = Terraform::new(&lab, "1.15")?;
     make_user_cas(&terraform.work_dir())?;
-    create_plain_cluster(&lab, &THREE_HOSTS, ETCD_VERSION, PlainSetup::Debian, &terraform.work_dir())?;
+    create_plain_cluster(&lab, &THREE_HOSTS, ETCD_3_6, PlainSetup::Debian, &terraform.work_dir())?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
-    let usual = adoption_config(&lab, &THREE_HOSTS, ETCD_VERSION, PlainSetup::Debian)?
+    let usual = adoption_config(&lab, &THREE_HOSTS, ETCD_3_6, PlainSetup::Debian)?
         .with_member("timeouts", "{ create = \"60s\", update = \"60s\" }");
     terraform.write_config_and_init(&usual.render())?;
     let user = AdviceFollower { lab: &lab, terraform };

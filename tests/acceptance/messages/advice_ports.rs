@@ -7,9 +7,10 @@ use anyhow::{Context, Result, ensure};
 use etcd_lab::LabSpec;
 
 use crate::harness::configuration::hcl_string;
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::{run_etcdctl, run_on};
 use crate::lab_prefix;
-use crate::messages::advice::{AdviceFollower, ETCD_VERSION, THREE_HOSTS, config_with_short_timeouts, text_between};
+use crate::messages::advice::{AdviceFollower, THREE_HOSTS, config_with_short_timeouts, text_between};
 
 #[test]
 fn advice_in_the_middle_of_a_change_works() -> Result<()> {
@@ -78,13 +79,13 @@ fn advice_for_versions_too_far_apart_works() -> Result<()> {
     user.terraform.write_file("main.tf", &versions(old, old).render())?;
     user.terraform.apply()?;
     run_etcdctl(&lab, "a1", "put kept yes")?;
-    user.assert_apply_recovers(&versions(ETCD_VERSION, old), &THREE_HOSTS)?;
+    user.assert_apply_recovers(&versions(ETCD_3_6, old), &THREE_HOSTS)?;
     let (_, output) = user.assert_refused(
         &versions("3.7.5", old),
         &["another member of the cluster still runs 3.5", "Then set `version` to 3.7"],
     )?;
     let every = text_between(&output, "Set `version` of every member to ", ", and apply")?;
     ensure!(every == "3.6", "{output}");
-    user.assert_apply_recovers(&versions(ETCD_VERSION, ETCD_VERSION), &THREE_HOSTS).context("all at 3.6")?;
+    user.assert_apply_recovers(&versions(ETCD_3_6, ETCD_3_6), &THREE_HOSTS).context("all at 3.6")?;
     user.assert_apply_recovers(&versions("3.7.5", "3.7.5"), &THREE_HOSTS).context("and on")
 }

@@ -9,6 +9,7 @@ use etcd_lab::LabSpec;
 use crate::data::nospace::{member_id, raise_alarm};
 use crate::disasters::snapshots::snapshot_hcl;
 use crate::harness::configuration::{Configuration, hcl_string};
+use crate::harness::etcd_version::ETCD_3_6;
 use crate::harness::observe::{eventually, move_leader_to, run_etcdctl, run_on};
 use crate::harness::terraform::Terraform;
 use crate::lab_prefix;
@@ -163,9 +164,9 @@ fn advice_for_upgrading_an_old_release_works() -> Result<()> {
     let with = |version: &str| -> Result<Configuration> { Configuration::new(&lab, &THREE_HOSTS, version) };
     let user = AdviceFollower::with_cluster(&lab, &with("3.5.16")?)?;
     user.assert_refused(
-        &with(ETCD_VERSION)?,
-        &["Set `version` to 3.5.26 or a later patch level first", &format!("Then upgrade to {ETCD_VERSION}")],
+        &with(ETCD_3_6)?,
+        &["Set `version` to 3.5.26 or a later patch level first", &format!("Then upgrade to {ETCD_3_6}")],
     )?;
     user.assert_apply_recovers(&with("3.5.30")?, &THREE_HOSTS).context("a later patch level")?;
-    user.assert_apply_recovers(&with(ETCD_VERSION)?, &THREE_HOSTS).context("the next minor version")
+    user.assert_apply_recovers(&with(ETCD_3_6)?, &THREE_HOSTS).context("the next minor version")
 }
