@@ -38,11 +38,16 @@ action "etcd_disarm_alarms" "all" {
 }
 "#;
 
+/// Writes 675 kB, always to the same key.
+fn put_large_value(lab: &Lab, host: &str) -> Result<()> {
+    lab.exec(host, "[ -f /tmp/much ] || head -c 500000 /dev/urandom | base64 >/tmp/much")?.ok()?;
+    run_etcdctl(lab, host, "put fill </tmp/much").map(drop)
+}
+
 /// Overwrites one key until etcd refuses the write. A compaction frees all but its last revision.
 fn fill_database(lab: &Lab, host: &str) -> Result<()> {
-    lab.exec(host, "head -c 500000 /dev/urandom | base64 >/tmp/much")?.ok()?;
     for _ in 0..100 {
-        if let Err(error) = run_etcdctl(lab, host, "put fill </tmp/much") {
+        if let Err(error) = put_large_value(lab, host) {
             ensure!(format!("{error:#}").contains("database space exceeded"), "{error:#}");
             return Ok(());
         }
@@ -153,13 +158,17 @@ fn a_member_of_a_full_cluster_is_replaced_unless_it_could_not_join() -> Result<(
     };
     let user = AdviceFollower::with_cluster(&lab, &with("3.6.16", QUOTA_BYTES)?)?;
     let terraform = &user.terraform;
-    // etcd compares the quota with what it has committed to the file, so quick writes take the database beyond it.
+    let is_larger_than = |bytes: u64| {
+        let status: Value = serde_json::from_str(&run_etcdctl(&lab, "a1", "endpoint status -w json")?)?;
+        Ok(status[0]["Status"]["dbSize"].as_u64() > Some(bytes))
+    };
+    // etcd admits a write by the size of its value, but the commit also copies the value before it in the file. So
+    // the second value takes the database beyond the quota, provided that the first is committed by then.
+    put_large_value(&lab, "a1")?;
+    eventually("the first value is in the file", || is_larger_than(QUOTA_BYTES / 3))?;
     fill_database(&lab, "a1")?;
     terraform.checker.allow_degraded_on("alarm");
-    eventually("the database is above the quota", || {
-        let status: Value = serde_json::from_str(&run_etcdctl(&lab, "a1", "endpoint status -w json")?)?;
-        Ok(status[0]["Status"]["dbSize"].as_u64() > Some(QUOTA_BYTES))
-    })?;
+    eventually("the database is above the quota", || is_larger_than(QUOTA_BYTES))?;
     let before = member_id(&lab, "b1")?;
 
     terraform.run(&["taint", "etcd_member.this[\"b1\"]"])?.ok()?;
