@@ -264,18 +264,21 @@ fn add_install_or_remove_steps(script: Script, desired: Option<&DesiredSnapshotS
     let obsolete_paths = obsolete_setup_file_paths(Some(desired), layout).into_iter();
     let script = obsolete_paths
         .fold(script, |script, path| script.set("left", path).line("remove_files \"$left\""))
-        .set("timer", scheduled_snapshots::timer_name(cluster));
+        .set("timer", scheduled_snapshots::timer_name(cluster))
+        .set("taker", scheduled_snapshots::service_name(cluster))
+        .set("copier", upload::copy_service_name(cluster));
     let script = desired
         .directory
         .iter()
         .fold(script, |script, directory| add_create_dir_steps(script, directory))
         .line("service_enable_new \"$timer\" 2>/dev/null")
-        // systemd reads a new member's units without a reload. A timer uses a new schedule only after a restart.
-        .line("if [ -z \"$new_unit\" ]; then services_reload; fi")
+        // systemd reads a new member's units without a reload, unless it remembers them as failed and removed.
+        .line("if [ -n \"$new_unit\" ]; then service_reset \"$timer\" \"$taker\" \"$copier\"; else services_reload; fi")
+        // A timer uses a new schedule only after a restart.
         .line("service_do restart \"$timer\"");
     match desired.files.iter().any(|file| file.path == upload::copy_service_file(cluster)) {
         // A snapshot may still lack its copy.
-        true => script.set("copier", upload::copy_service_name(cluster)).line("service_begin start \"$copier\""),
+        true => script.line("service_begin start \"$copier\""),
         false => script,
     }
 }
