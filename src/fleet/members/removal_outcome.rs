@@ -218,7 +218,7 @@ pub fn error_message(error: &RemoveMemberError<RemovalStepError>) -> String {
         RemoveMemberError::StepFailed(RemovalStepError::OwnerLookupFailed(error)) => {
             format!(
                 "This step changed nothing. The ownership record, which says which Terraform resource owns the member, could not be read from the cluster \
-                 ({error}). Apply again."
+                 ({error}). That read needs a quorum: if the cluster has just lost it, bring it back. Then apply again."
             )
         }
         RemoveMemberError::StepFailed(RemovalStepError::ScriptFailed(error)) if error.is_disk_failure() => {
