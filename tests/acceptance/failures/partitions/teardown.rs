@@ -10,6 +10,7 @@ use super::{FIVE_HOSTS, lab_with_latency};
 use crate::harness::configuration::Configuration;
 use crate::harness::fixture::{ClusterFixture, ETCD_VERSION};
 use crate::harness::observe::leftovers;
+use crate::messages::advice::advised_cleanup;
 
 const DESTROY_ARGUMENTS: [&str; 4] = ["destroy", "-auto-approve", "-input=false", "-no-color"];
 /// A script that makes the etcd service take five seconds to stop, so that a test can cut the site off meanwhile.
@@ -24,13 +25,6 @@ fn assert_no_leftovers(lab: &Lab, hosts: &[&str]) -> Result<()> {
     }
     Ok(())
 }
-
-/// The commands that a destroy advises for an unreachable server.
-const ADVISED_CLEANUP_SCRIPT: &str = "systemctl disable --now etcd-main.service etcd-hosts@main.path etcd-replaced@main; \
-    systemctl disable --now etcd-reconnect@main; userdel etcd_reconnect; rm -r /etc/etcd-reconnect /etc/systemd/system/etcd-reconnect@main.service; \
-    rm -r /etc/etcd/main /usr/bin/etcdctl-main /etc/systemd/system/etcd-main.service /etc/systemd/system/etcd-hosts@main.service \
-    /etc/systemd/system/etcd-hosts@main.path /etc/systemd/system/etcd-replaced@main.service; systemctl daemon-reload; systemctl reset-failed; \
-    userdel etcd-main; sed '/^# BEGIN etcd cluster main/,/^# END etcd cluster main/d' /etc/hosts >/root/hosts && cat /root/hosts >/etc/hosts";
 
 /// The servers of site B run their scripts, but their responses are lost.
 #[test]
@@ -81,6 +75,7 @@ fn a_cut_during_a_destroy_is_reported_and_cleaned_up() -> Result<()> {
     let begun = Instant::now();
     let output = fixture.terraform.destroy().context("with site B cut off")?;
     eprintln!("destroyed, site B cut off before: {:.1?}", begun.elapsed());
+    let cleanup = advised_cleanup(&output)?;
     let output = output.replace('\n', " ");
     for host in ["b1", "b2"] {
         for words in [format!("The member's files stay on server {host}"), format!("Server {host} was not cleaned up")]
@@ -91,7 +86,7 @@ fn a_cut_during_a_destroy_is_reported_and_cleaned_up() -> Result<()> {
     assert_no_leftovers(&lab, &["a1", "a2", "c1"])?;
     heal_site_b(&lab)?;
     for host in ["b1", "b2"] {
-        lab.exec(host, ADVISED_CLEANUP_SCRIPT)?.ok()?;
+        lab.exec(host, &cleanup)?.ok()?;
     }
     assert_no_leftovers(&lab, &FIVE_HOSTS)
 }
