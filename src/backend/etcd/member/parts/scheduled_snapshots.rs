@@ -258,6 +258,8 @@ fn add_install_or_remove_steps(script: Script, desired: Option<&DesiredSnapshotS
     };
     let script = if desired.is_default { script.line("leave_configured_folder \"$snapshots_of\"") } else { script };
     let script = script.line("probe_snapshots \"$snapshots_of\"");
+    // The directory comes first. If it is refused, the old setup keeps working, and the next plan still shows the change.
+    let script = desired.directory.iter().fold(script, |script, directory| add_create_dir_steps(script, directory));
     let files = desired.files.iter();
     let script =
         files.fold(script, |script, file| file.add_write_steps(script, layout)).line("stop_copying \"$snapshots_of\"");
@@ -266,11 +268,7 @@ fn add_install_or_remove_steps(script: Script, desired: Option<&DesiredSnapshotS
         .fold(script, |script, path| script.set("left", path).line("remove_files \"$left\""))
         .set("timer", scheduled_snapshots::timer_name(cluster))
         .set("taker", scheduled_snapshots::service_name(cluster))
-        .set("copier", upload::copy_service_name(cluster));
-    let script = desired
-        .directory
-        .iter()
-        .fold(script, |script, directory| add_create_dir_steps(script, directory))
+        .set("copier", upload::copy_service_name(cluster))
         .line("service_enable_new \"$timer\" 2>/dev/null")
         // systemd reads a new member's units without a reload, unless it remembers them as failed and removed.
         .line("if [ -n \"$new_unit\" ]; then service_reset \"$timer\" \"$taker\" \"$copier\"; else services_reload; fi")
