@@ -154,17 +154,24 @@ fn a_saved_plan_keeps_its_promise_of_no_restart_for_each_reason() -> Result<()> 
         Ok(())
     };
     let other_ca = "cd /etc/etcd/main/pki; cat peer-ca.crt >>client-ca.crt";
-    plan(10)?;
-    run_on(&lab, "a1", other_ca)?;
-    let before = member_start_times(&lab, &["a1"])?;
-    terraform.apply_in_other_job("saved")?.expect_refusal("member-changed-since-plan", &["authorities"])?;
-    ensure!(member_start_times(&lab, &["a1"])? == before);
-    ensure!(terraform.apply()?.contains("restarts: drift"));
-
-    // Another apply was interrupted before its restart.
-    plan(11)?;
-    run_on(&lab, "a1", &format!("{other_ca}; touch /etc/etcd/main/restart-pending"))?;
-    terraform.apply_in_other_job("saved")?.expect_success()?;
+    // What another apply leaves if it is interrupted before its restart.
+    let mark = "touch /etc/etcd/main/restart-pending";
+    for (days, change, is_refused) in
+        [(10, other_ca, true), (11, &format!("{other_ca}; {mark}"), true), (12, mark, false)]
+    {
+        plan(days)?;
+        run_on(&lab, "a1", change)?;
+        let before = member_start_times(&lab, &["a1"])?;
+        let applied = terraform.apply_in_other_job("saved")?;
+        if is_refused {
+            applied.expect_refusal("member-changed-since-plan", &["authorities"])?;
+        } else {
+            applied.expect_success()?;
+        }
+        ensure!(member_start_times(&lab, &["a1"])? == before, "{change}: restarted against the plan");
+        ensure!(terraform.apply()?.contains("restarts: drift"), "{change}: the next plan shows no restart");
+        ensure!(member_start_times(&lab, &["a1"])? != before, "{change}: the restart was forgotten");
+    }
     terraform.assert_empty_plan()
 }
 
