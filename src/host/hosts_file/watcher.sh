@@ -10,6 +10,6 @@ case $(service_values ActiveState,NeedDaemonReload "$names") in
   *NeedDaemonReload=yes*) services_reload; service_do restart "$names" || true ;;
   *ActiveState=active*) ;;
   *ActiveState=failed*) service_reset "$names"; service_do start "$names" || true ;;
-  # It does not start while systemd remembers its service as failed and removed.
+  # The watcher does not start while systemd remembers the service that it triggers as failed and removed.
   *) service_reset "${names%.path}.service"; service_begin start "$names" || true ;;
 esac
